@@ -132,6 +132,18 @@ def test_a_position_in_the_state_keeps_the_size_or_gets_a_remedy_that_applies(re
     assert words in verdict.detail + verdict.remedy
 
 
+def stopped_before_it_raises():
+    try:
+        streaming(trains=True)
+    except Exception:
+        os._exit(1)
+
+
+def test_a_job_gets_its_node_back_if_the_workers_that_refuse_its_size_raise_no_error(rehearse):
+    verdict = rehearse(stopped_before_it_raises, "shrink", at=3, steps=6)["shrink"]
+    assert (verdict.result, "the job keeps its size" in verdict.detail) == ("same", True)
+
+
 def averaging(kind, *, is_kept=False):
     """Also has tensors of a parameter's size that a right program may lose: a batch, sums for the log, and copies of an evaluation."""
     dist.init_process_group("gloo")

@@ -160,8 +160,18 @@ class Run:
         last = self._nodes - 1
         self._give_notice([self._torchrun.agents[f"node-{last}"]])
         self._wait(lambda: (status := self._job.look()).round > old_round and not status.awaited)
-        if self._job.look().phase == pb.GATHERING:
-            self._return_last_node()
+        if self._job.look().phase != pb.GATHERING:
+            self._wait(lambda: self._has_refused_size() or self._has_trained_smaller() or self._has_ended())
+            if not self._has_refused_size():
+                return
+        self._return_last_node()
+
+    def _has_refused_size(self) -> bool:
+        """The cluster knows that before the workers raise their error, and their agent may stop them in between."""
+        return [*self._status().sizes] == [self._nodes]
+
+    def _has_trained_smaller(self) -> bool:
+        return any(event.workers < self._plan.workers for event in self._trace.of(Kind.STEP))
 
     def _return_last_node(self) -> None:
         if not self._torchrun.agents[f"node-{self._nodes - 1}"].running:
@@ -204,8 +214,8 @@ class Run:
         if errors := [event for event in self._trace.of(Kind.ERROR) if event.round not in self._disturbed_rounds]:
             if errors[0].workers > self._plan.workers:
                 self._trace.error_of_growth = self._trace.error_of_growth or errors[0].value  # the job may return to its size
-            elif errors[0].workers < self._plan.workers and [*self._status().sizes] == [self._nodes]:
-                self._return_last_node()  # the workers have refused the smaller size
+            elif errors[0].workers < self._plan.workers and self._has_refused_size():
+                self._return_last_node()
             else:
                 raise _FailedError(errors[0].value)
             self._disturbed_rounds.add(errors[0].round)
