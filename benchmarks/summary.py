@@ -13,6 +13,7 @@ MAIN_ROWS = {
     "put, 100 clients (1/s)": ("rounds", "Requests", "put, 100 clients"),
     "range, 100 clients (1/s)": ("rounds", "Requests", "range, 100 clients"),
     "txn, 1 client (1/s)": ("rounds", "Requests", "txn, 1 client"),
+    "lease renewal, 1 client (1/s)": ("rounds", "Requests", "renew, 1 client"),
     "put with TLS and a user, 100 clients (1/s)": ("production", "Requests", "put, 100 clients"),
     "put with TLS and a user, 1 client (1/s)": ("production", "Requests", "put, 1 client"),
     "events for 500 watchers (1/s)": ("watches", "Events", "500 watchers, 100 writers"),
