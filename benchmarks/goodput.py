@@ -22,7 +22,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Sequence
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, chdir, closing, suppress
 from itertools import cycle, islice, pairwise
 from pathlib import Path
 from typing import NamedTuple
@@ -193,6 +193,7 @@ def measure(targets: Sequence[str], plan: Plan, folders: Folders) -> list[Run]:
         scratch = stack.enter_context(tempfile.TemporaryDirectory())  # also for what killed agents leave
         # The imports read these. Workers are forked only if their agents pass on the same values.
         os.environ.update(OMP_NUM_THREADS="1", TORCHINDUCTOR_CACHE_DIR=scratch, TMPDIR=scratch)
+        stack.enter_context(chdir(scratch))  # a preloader would import the checkout's raftkv, and not the compiled one
         stack.enter_context(closing(PreloadedServer(MODULES)))
         cluster = stack.enter_context(RaftkvCluster(Path(stack.enter_context(tempfile.TemporaryDirectory())), size=3))
         jobs = [stack.enter_context(Job(target, ",".join(cluster.endpoints), folders)) for target in targets]
@@ -241,7 +242,7 @@ def main() -> None:
         logs = options.logs / f"run-{number + 1}" if options.logs and options.times > 1 else options.logs
         for together in GROUPS:
             if group := [target for target in options.targets if target in together]:
-                measured = measure(group, plan, Folders(options.checkpoints, logs))
+                measured = measure(group, plan, Folders(*(each and each.absolute() for each in (options.checkpoints, logs))))
                 runs += measured
                 if options.results:
                     append_runs(options.results, measured)
