@@ -37,6 +37,6 @@ def test_ratios_follow_from_the_columns_beside_them() -> None:
 
 def test_goodput_is_that_of_the_guide_to_torch() -> None:
     shown = table("README.md", "**Training.**")
-    measured = [row[:2] for row in table("docs/reference/training-benchmarks.md", "<!-- goodput -->")]
+    measured = [row[:3] for row in table("docs/reference/training-benchmarks.md", "<!-- goodput -->")]
     assert shown
     assert [row for row in shown if row not in measured] == []
