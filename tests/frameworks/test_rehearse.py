@@ -135,7 +135,7 @@ def test_a_position_in_the_state_keeps_the_size_or_gets_a_remedy_that_applies(re
 def stopped_before_it_raises():
     try:
         streaming(trains=True)
-    except Exception:
+    except Exception:  # noqa: BLE001 (as if the agent had stopped it first)
         os._exit(1)
 
 
