@@ -1,4 +1,4 @@
-"""What an agent remembers of the readings of one worker: the last one, and how its counters have moved."""
+"""The last reading of one worker, and how its counters have moved."""
 
 from ast import literal_eval
 from typing import NamedTuple
