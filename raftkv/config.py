@@ -485,7 +485,7 @@ class ServerConfig:
             for url in (url for urls in members.values() for url in urls if url.startswith("https://")):
                 raise ConfigError(f"--initial-cluster: {url} needs --peer-cert-file and --peer-key-file, or --peer-auto-tls")
         if self.name not in members:
-            raise ConfigError(f"--initial-cluster: does not name this node, {self.name!r}")
+            raise ConfigError(f"--initial-cluster: does not name this member, {self.name!r}")
         mine = {str(url) for url in self.peer_urls}
         if set(members[self.name]) != mine:
             raise ConfigError(

@@ -35,7 +35,7 @@ def test_defaults_are_a_single_node() -> None:
         ({"listen_client_urls": "http://h:99999"}, "--listen-client-urls: 'http://h:99999' is not a URL"),
         ({"listen_peer_urls": "http://127.0.0.1:1/x"}, "must not have more than scheme, host and port"),
         ({"initial_cluster": "default"}, "--initial-cluster: 'default' must look like name=http://host:port"),
-        ({"initial_cluster": "x=http://h:1"}, "--initial-cluster: does not name this node, 'default'"),
+        ({"initial_cluster": "x=http://h:1"}, "--initial-cluster: does not name this member, 'default'"),
         ({"initial_cluster": "default=http://h:1"}, "--initial-cluster: has http://h:1 for 'default', but"),
         ({"initial_cluster": "default=http://h:1,b=http://h:1"}, "--initial-cluster: http://h:1 is given twice"),
         ({"initial_cluster_state": "old"}, "--initial-cluster-state: 'old' is not one of new, existing"),

@@ -230,7 +230,7 @@ def test_a_machine_that_fails_a_check_is_excluded(cluster: ServerCluster, pair: 
 
 def test_apostrophes_do_not_merge_two_checks(cluster: ServerCluster, tmp_path: Path) -> None:
     code, output = raftkv(cluster, "job", "check", "--check", f"disk:{tmp_path}/ann's", "--check", f"disk:{tmp_path}/bob's")
-    assert (code, output.count("FAIL")) == (1, 2), output
+    assert (code, output.count("FAIL"), "this machine is not fit for training: " in output) == (1, 2, True), output
     assert raftkv(cluster, "job", "check", "--check", "command:true it's", "--check", "command:false it's")[0] == 2
 
 
@@ -323,3 +323,13 @@ def test_terminal_gets_other_words_than_a_script(status, at_terminal) -> None:
     assert set(at_terminal) <= people
     assert "Reason: why" in scripts - people
     assert {"Step: 0", "Excluded: x"} <= scripts
+
+
+@pytest.mark.parametrize(
+    ("status", "reason"), [({"phase": "FORMED"}, "Last round: why"), ({"phase": "CLOSED", "outcome": "FAILED"}, "Reason: why")]
+)
+def test_command_that_changes_a_job_uses_the_words_of_show(status, reason) -> None:
+    details = JobDetails(pb.Standing(job="mnist", reason="why", **status))
+    people, scripts = ({" ".join(line.decode().split()) for line in details.lines(style)} for style in STYLES)
+    assert {"Step: -", reason} <= people
+    assert {"Step: 0", "Reason: why"} <= scripts

@@ -110,4 +110,4 @@ def check(cli: CliContext, /, *, name: str | None, checks: Sequence[str], node: 
             reason = "; ".join(problems)[:MAX_REASON]
             with suppress(JobNotFoundError):
                 cli.call(lambda client: client.rendezvous(name).exclude(node, reason, cool_down=cool_down))
-        raise NodeUnfitError(name or "any", node or "this machine", problems)
+        raise NodeUnfitError(name or "", node or "this machine", problems)

@@ -162,7 +162,7 @@ class JobDetails(Tabular):
         """Without steps, a job that hangs would seem to work all the time, so people get no goodput."""
         history = self.history
         if history is None:
-            yield from self.fields()
+            yield from self._at_terminal(None) if at_terminal else self.fields()
             return
         hidden = {"Goodput", "TimeLost", "BetweenFailures"} if for_people and history.without_steps else set()
         fields = self._at_terminal(history) if at_terminal else self.fields()
@@ -172,16 +172,18 @@ class JobDetails(Tabular):
         for finding in account(self.message, history):
             yield "Diagnosis", line_of(finding)
 
-    def _at_terminal(self, history: pb.HistoryResponse) -> Iterator[Field]:
+    def _at_terminal(self, history: pb.HistoryResponse | None) -> Iterator[Field]:
         job = self.message
         for name, value in self.fields():
-            if name == "Step" and history.without_steps and not value:
+            if name == "Step" and not value and (history is None or history.without_steps):
                 yield name, "-"
-            elif name == "Excluded" and history.exclusions:
+            elif name == "Excluded" and history is not None and history.exclusions:
                 yield from ((name, exclusion_of(each)) for each in history.exclusions)
             elif name == "Reason" and job.phase == pb.FORMED:
                 yield "Last round", first_cause(job.reason)
-            elif name != "Reason" or job.outcome != pb.FAILED:  # the diagnosis of a failed job has its reason
+            elif (
+                name != "Reason" or job.outcome != pb.FAILED or history is None
+            ):  # the diagnosis of a failed job has its reason
                 yield name, value
 
     def _workers(self, world: pb.WorldResponse, steps: pb.JobSteps) -> Iterator[list[str]]:

@@ -187,7 +187,7 @@ class _ClusterSurvey:
                 continue
             started = any(member.clientURLs for member in members)
             if hello.source == self._identity.node_id and not started:
-                self._reasons[name] = f"{url}: it leads to this node"
+                self._reasons[name] = f"{url}: it leads to this member"
                 continue
             self._reported[name] = reported = ReportedCluster(hello.cluster_id, members, hello.token_hash)
             self._reasons.pop(name, None)
@@ -212,7 +212,7 @@ class _ClusterSurvey:
         if decision.member:
             log.warning(waiting, member=decision.member, reason=decision.reason, remedy=IF_OTHER_DATA)
         elif self._was_member:
-            log.warning(waiting, silent=self._reasons, remedy="start them: this node has been a member, so the cluster exists")
+            log.warning(waiting, silent=self._reasons, remedy="start them: this member has run before, so the cluster exists")
         elif not self._accepts_majority:
             log.warning(waiting, silent=self._reasons, remedy=IF_SILENT)
         elif 2 * len(self._reasons) > len(self._others):

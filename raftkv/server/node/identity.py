@@ -88,8 +88,8 @@ def _check_restored_alone(engine: Engine, config: ServerConfig, identity: Identi
     raise ConfigError(
         f"--initial-cluster: names {', '.join(others)}, but {config.directory} was restored as a new cluster with one member, which "
         f"would accept writes that they never see. To replace a member of a running cluster no snapshot is needed: remove "
-        f"{config.directory} and start this node with --initial-cluster-state auto. To restore a whole cluster, run `raftkv snapshot "
-        "restore` for each member with its --name, --initial-advertise-peer-urls and --initial-cluster. To run this node alone, "
+        f"{config.directory} and start this member with --initial-cluster-state auto. To restore a whole cluster, run `raftkv snapshot "
+        "restore` for each member with its --name, --initial-advertise-peer-urls and --initial-cluster. To run this member alone, "
         "start it without --initial-cluster"
     )
 
@@ -143,7 +143,7 @@ def _check_added_urls(config: ServerConfig, members: Sequence[Member]) -> None:
     update = _command(members, mine, f"member update {added.ID:x} --peer-urls={','.join(mine)}")
     raise ConfigError(
         f"the cluster has no member at {', '.join(mine)}, but member {added.ID:x} was added at {', '.join(added.peerURLs)} and has "
-        f"never started; if that is this node, run `{update}`, otherwise start or remove that member first; then start this node "
+        f"never started; if that is this one, run `{update}`, otherwise start or remove that member first; then start this member "
         "with --initial-cluster-state existing"
     )
 
@@ -156,12 +156,12 @@ def _why_not_new(config: ServerConfig, members: Sequence[Member]) -> str:
         add = _command(members, mine, f"member add {config.name} --peer-urls={','.join(mine)}")
         return (
             f"--initial-cluster-state new: the cluster has been formed without a member at {', '.join(mine)}; "
-            f"run `{add}`, then start this node with --initial-cluster-state existing"
+            f"run `{add}`, then start this member with --initial-cluster-state existing"
         )
     if own.clientURLs:
         return _how_to_replace(config, own, members)
     return (
-        f"--initial-cluster-state new: the cluster has been formed, and this node was added to it as member {own.ID:x}; "
+        f"--initial-cluster-state new: the cluster has been formed, and this member was added to it as {own.ID:x}; "
         "start it with --initial-cluster-state existing"
     )
 
@@ -171,7 +171,7 @@ def _how_to_replace(config: ServerConfig, own: Member, members: Sequence[Member]
     add = _command(members, own.peerURLs, f"member add {config.name} --peer-urls={','.join(own.peerURLs)}")
     return (
         f"--data-dir: {config.directory} has no data, but member {own.ID:x} ({own.name}) has run before and must not vote without what "
-        f"it has promised; run `{remove} && {add}`, then start this node with --initial-cluster-state existing "
+        f"it has promised; run `{remove} && {add}`, then start this member with --initial-cluster-state existing "
         "(with --initial-cluster-state auto it does all of this itself)"
     )
 

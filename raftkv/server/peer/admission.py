@@ -33,7 +33,7 @@ log = structlog.get_logger(__name__)
 REQUEST_INTERVAL_S = 1.0
 """Between two rounds of requests to the known members."""
 CANNOT_CHECK = "cannot check an unknown peer: none of the members that this node knows responds"
-CANNOT_CHECK_REMEDY = "start one of them; if all were replaced while this node was away, remove it from the cluster and add it again without its data"
+CANNOT_CHECK_REMEDY = "start one of them; if all were replaced while this member was away, remove it from the cluster and add it again without its data"
 
 
 class Admission:

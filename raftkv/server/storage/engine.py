@@ -19,7 +19,7 @@ from typing import Protocol
 from raftkv.errors import StorageError
 
 FULL_DISK_ADVICE = (
-    "free space on the volume or enlarge it, then start the node again: it has kept everything that it acknowledged"
+    "free space on the volume or enlarge it, then start the member again: it has kept everything that it acknowledged"
 )
 LOST_DATA_ADVICE = (
     "This member must not run without all of its data. Move its data directory away and start it with "

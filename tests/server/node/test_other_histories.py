@@ -138,7 +138,7 @@ def test_a_restored_cluster_of_one_does_not_start_in_the_place_of_a_member(clust
     raftkv("snapshot", "restore", tmp_path / "backup", "--data-dir", lost.data)
     lost.start()
     assert lost.process.wait_for_end(EXIT_S) == 2
-    assert f"remove {lost.data} and start this node with --initial-cluster-state auto" in lost.process.log_tail()
+    assert f"remove {lost.data} and start this member with --initial-cluster-state auto" in lost.process.log_tail()
     lose(lost)
     start(cluster, lost, "--initial-cluster-state=auto")
     cluster.wait_ready()

@@ -51,7 +51,7 @@ def serves(process: Process, port: int) -> None:
         (["--no-such-flag"], "No such option"),
         (["--snapshot-count", "many"], "'many' is not a valid integer"),
         (["--election-timeout", "100"], "--election-timeout: 100 ms should be at least 5 times"),
-        (["--initial-cluster", "b=http://127.0.0.1:1"], "--initial-cluster: does not name this node, 'default'"),
+        (["--initial-cluster", "b=http://127.0.0.1:1"], "--initial-cluster: does not name this member, 'default'"),
         (["--listen-client-urls", "http://127.0.0.1"], "--listen-client-urls: 'http://127.0.0.1' must look like"),
         (["--config-file", "missing.toml"], "cannot read missing.toml"),
     ],
