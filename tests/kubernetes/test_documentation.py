@@ -1,4 +1,4 @@
-"""What a reader of docs/operations/kube-apiserver.md types, on free ports."""
+"""Runs the commands of docs/operations/kube-apiserver.md, on free ports."""
 
 import os
 

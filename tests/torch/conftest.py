@@ -2,12 +2,15 @@
 
 import os
 from collections.abc import Iterator
+from contextlib import closing
 from unittest.mock import patch
 
 import pytest
 
+from raftkv.preloaded.server import PreloadedServer
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.harness.raftkv import RaftkvCluster
+from tests.torch.launches import AT_IMPORT, MODULES, STANDING, Launches
 
 
 @pytest.fixture(scope="session")
@@ -20,6 +23,18 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerCluster]
 @pytest.fixture
 def endpoints(cluster: ServerCluster) -> str:
     return ",".join(cluster.endpoints)
+
+
+@pytest.fixture(scope="module")
+def preloaded_launchers():
+    with patch.dict(os.environ, AT_IMPORT), closing(PreloadedServer(MODULES)):
+        yield
+
+
+@pytest.fixture
+def on(endpoints, tmp_path):
+    with Launches(STANDING, tmp_path, endpoints) as launches:
+        yield launches
 
 
 @pytest.fixture(autouse=True)

@@ -5,18 +5,17 @@ import subprocess
 import sys
 from contextlib import closing
 from types import SimpleNamespace
-from unittest.mock import patch
 
 import pytest
 
 from raftkv.client import BlockingClient
-from raftkv.preloaded.server import PreloadedServer
 from raftkv.torch._launch import failures
 from raftkv.torch._launch.observers import Observers, Raised
 from tests.campaigns import campaign
 from tests.harness.namespaces import needs_namespaces
 from tests.torch.agents import wait_until
-from tests.torch.launches import AT_IMPORT, MODULES, STANDING, Launches
+
+pytestmark = pytest.mark.usefixtures("preloaded_launchers")
 
 HEAD = "import os, signal, time, pathlib; rank = int(os.environ['RANK'])\n"
 WITH_GROUP = """import torch.distributed as dist
@@ -32,18 +31,6 @@ finally:
 """
 RAISES = "raise ValueError('no data')"
 LINGERS = "rank == 1 and signal.pause()"
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _preloaded():
-    with patch.dict(os.environ, AT_IMPORT), closing(PreloadedServer(MODULES)):
-        yield
-
-
-@pytest.fixture
-def on(endpoints, tmp_path):
-    with Launches(STANDING, tmp_path, endpoints) as launches:
-        yield launches
 
 
 def start(on, script, options="--nnodes=2", nodes="ab", **more):

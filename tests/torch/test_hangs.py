@@ -8,19 +8,19 @@ import sys
 from contextlib import closing, suppress
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import patch
 
 import pytest
 import torch
 
 from raftkv.client import BlockingClient
 from raftkv.clock import unix_time
-from raftkv.preloaded.server import PreloadedServer
 from raftkv.torch._launch.failures import WorkerDiagnosis
 from raftkv.torch._launch.observers import Observation, Observers, Raised
 from tests.campaigns import campaign
 from tests.torch.agents import wait_until
-from tests.torch.launches import AT_IMPORT, MODULES, STANDING, Launches
+from tests.torch.launches import AT_IMPORT
+
+pytestmark = pytest.mark.usefixtures("preloaded_launchers")
 
 HERE = Path(__file__).parent
 HAS_RECORDER = torch.__version__ >= "2.10"
@@ -30,18 +30,6 @@ IN_LOAD = r"which is at hanging\.py:\d+ in load"
 WAITED = "first cause: 3 ranks waited in a collective for"
 NOBODY = "the collectives point at no rank: "
 CAMPS = "first cause: 4 ranks waited for each other in different collectives: "
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _preloaded():
-    with patch.dict(os.environ, AT_IMPORT), closing(PreloadedServer(MODULES)):
-        yield
-
-
-@pytest.fixture
-def on(endpoints, tmp_path):
-    with Launches(STANDING, tmp_path, endpoints) as launches:
-        yield launches
 
 
 def start(on, program, options="--nnodes=2", ours="", **variables):

@@ -1,15 +1,13 @@
 """`--rdzv-conf preload` alone: the commands that the agent changes, the reasons for the others, and the hint at the option."""
 
-import os
 import sys
-from contextlib import closing
 from pathlib import Path
-from unittest.mock import patch
 
 import pytest
 
-from raftkv.preloaded.server import PreloadedServer
-from tests.torch.launches import AT_IMPORT, FORKED, MODULES, STANDING, Launches
+from tests.torch.launches import FORKED
+
+pytestmark = pytest.mark.usefixtures("preloaded_launchers")
 
 SHOWS = """import os, sys
 with open(os.environ["LAUNCHER"] + ".ran", "a") as notes:
@@ -30,17 +28,10 @@ sys.exit(os.environ["TORCHELASTIC_RESTART_COUNT"] != "2")
 """
 
 
-@pytest.fixture(scope="module", autouse=True)
-def _preloaded():
-    with patch.dict(os.environ, AT_IMPORT), closing(PreloadedServer(MODULES)):
-        yield
-
-
 @pytest.fixture
-def on(endpoints, tmp_path):
-    with Launches(STANDING, tmp_path, endpoints) as launches:
-        (launches.folder / "shows.py").write_text(SHOWS)
-        yield launches
+def on(on):
+    (on.folder / "shows.py").write_text(SHOWS)
+    return on
 
 
 @pytest.mark.sampled(3)

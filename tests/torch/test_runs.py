@@ -5,18 +5,16 @@ tests/frameworks/test_slurm.py has the same on a real Slurm.
 
 import os
 import sys
-from contextlib import closing
 from typing import NamedTuple
-from unittest.mock import patch
 
 import pytest
 
-from raftkv.preloaded.server import PreloadedServer
 from raftkv.torch._launch import identity
 from tests.campaigns import campaign
 from tests.docs.pages import page_named
 from tests.torch.agents import wait_until
-from tests.torch.launches import AT_IMPORT, MODULES, STANDING, Launches
+
+pytestmark = pytest.mark.usefixtures("preloaded_launchers")
 
 TRAINS = "trains"
 REJECTED = "exits with 1, because the job has succeeded with another text"
@@ -81,18 +79,6 @@ SHORT = [
     ("a later step", "succeeded", "edited"),
 ]
 FIRST_WORK = {"succeeded": "", "failed": "exit 3", "paused": "await never"}
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _preloaded():
-    with patch.dict(os.environ, AT_IMPORT), closing(PreloadedServer(MODULES)):
-        yield
-
-
-@pytest.fixture
-def on(endpoints, tmp_path):
-    with Launches(STANDING, tmp_path, endpoints) as launches:
-        yield launches
 
 
 def edit(on):

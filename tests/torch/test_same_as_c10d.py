@@ -10,16 +10,15 @@ import signal
 import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
-from unittest.mock import patch
 
 import pytest
 
-from raftkv.preloaded.server import PreloadedServer
 from raftkv.testing.ports import Ports
 from tests.campaigns import campaign
 from tests.torch.agents import EXAMPLES, wait_until
-from tests.torch.launches import AT_IMPORT, BACKENDS, C10D, EMBEDDED, MODULES, STANDING, Launches
+from tests.torch.launches import BACKENDS, C10D, EMBEDDED, STANDING, Launches
+
+pytestmark = pytest.mark.usefixtures("preloaded_launchers")
 
 GUIDE = EXAMPLES.parent / "docs" / "training" / "from-c10d.md"
 SITUATIONS = []
@@ -324,12 +323,6 @@ def another_script_while_the_first_runs(on):
     on.touch("queued")
 
 
-@pytest.fixture(scope="module", autouse=True)
-def _preloaded():
-    with patch.dict(os.environ, AT_IMPORT), closing(PreloadedServer(MODULES)):
-        yield
-
-
 @pytest.mark.sampled(3)
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(("play", "expected", "row"), SITUATIONS)
@@ -358,12 +351,6 @@ def test_outcome_is_the_same_with_preloading_by_the_option_alone(*, play, expect
 
 
 # --- situations that c10d has no options for, or in which it waits for minutes
-
-
-@pytest.fixture
-def on(endpoints, tmp_path):
-    with Launches(STANDING, tmp_path, endpoints) as launches:
-        yield launches
 
 
 @pytest.mark.parametrize(("nodes", "late"), [("1:2", "exit 0"), ("1", "0/1 exit 0")])
