@@ -3,10 +3,14 @@
 import os
 import re
 from pathlib import Path
+from textwrap import dedent
 
+import click
 import pytest
 
+from raftkv.health_rules import check_versions
 from raftkv.testing.ports import Ports
+from raftkv_cli.commands.doctor import wrapped
 from tests.conftest import StartCluster
 from tests.docs.pages import blocks, examples, page_named
 from tests.docs.shell import Shell
@@ -16,14 +20,23 @@ ROOT = Path(__file__).parents[2]
 PAGES = sorted(page.stem for page in (ROOT / "docs" / "operations").glob("*.md"))
 
 
-def test_examples_print_the_output_on_their_page(start_cluster: StartCluster, shell_path: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("pages", ["backups compaction monitoring troubleshooting", "damaged-data"])
+def test_examples_print_the_output_on_their_page(
+    pages: str, start_cluster: StartCluster, shell_path: str, tmp_path: Path
+) -> None:
     (endpoint,) = start_cluster(RaftkvCluster).endpoints
     with Ports() as ports, Shell(tmp_path, os.environ | {"PATH": shell_path, "RAFTKV_ENDPOINTS": endpoint}) as shell:
         here = {"127.0.0.1:2379": endpoint, ":42379": f":{ports.take()}", ":42380": f":{ports.take()}"}
-        for page in ("backups", "compaction", "monitoring", "troubleshooting"):
+        for page in pages.split():
             text = "".join(block.text for block in blocks(page_named(page)) if block.language == "console")
             for example in examples(re.sub("|".join(here), lambda found: here[found[0]], text)):
                 shell.type(example.command, example.output)
+
+
+def test_page_on_upgrades_shows_what_doctor_says_of_mixed_versions() -> None:
+    (shown,) = (block.text for block in blocks(page_named("upgrades")) if block.language == "text")
+    findings = list(check_versions({"a": "0.6.0", "b": "0.6.0", "c": "0.5.0"}))
+    assert dedent(shown).splitlines() == [click.unstyle(line) for line in wrapped(findings, 120)]
 
 
 @pytest.mark.parametrize("page", PAGES)

@@ -61,7 +61,7 @@ RUN_BY = {
     "cli": "cli/test_documentation.py",
     "client": "client/test_guide.py",
     "gateway": "server/gateway/test_documentation.py",
-    **dict.fromkeys(("backups", "compaction", "monitoring", "troubleshooting"), "deploy/test_documentation.py"),
+    **dict.fromkeys(("backups", "compaction", "damaged-data", "monitoring", "troubleshooting"), "deploy/test_documentation.py"),
     "jax": "jax/test_processes.py",
     "job-api": "server/state/jobs/test_rendezvous_guide.py",
     "kube-apiserver": "kubernetes/test_documentation.py",
@@ -96,6 +96,7 @@ def test_blocks_of_pages_without_a_test_of_their_own(
     page = page_named(name)
     text = page.read_text()
     endpoint = start_cluster(RaftkvCluster, size=3).endpoints[0] if "raftkv " in text or "Client(" in text else ""
+    (tmp_path / "examples").symlink_to(ROOT / "examples")
     with Shell(tmp_path, os.environ | {"PATH": shell_path, "RAFTKV_ENDPOINTS": endpoint}) as shell:
         for block in blocks(page):
             if block.language == "python":
