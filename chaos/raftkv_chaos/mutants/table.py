@@ -26,7 +26,7 @@ knows nothing of the bug. The *rigs* run Raft cores through random elections and
 are those of the test suite, and the record names the one that failed.
 
 The counts are those of the record, which has the latest search for each bug. A seed may draw another run after the code has changed, so only
-a new campaign shows that a bug is still found. The last whole campaign ran on version 0.5.
+a new campaign shows that a bug is still found. The last whole campaign ran on version 0.6.
 """
 LINE_LENGTH = 140
 
