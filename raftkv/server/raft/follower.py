@@ -30,7 +30,10 @@ class Follower:
         self._transitions = transitions
         self._ticks = 0
         self._acknowledged = 0  # the leader knows that the log matches its own up to here
-        self._forwarded_reads: dict[bytes, int] = {}  # context -> tick when it was forwarded, in that order
+        self._compared = False  # with this leader's entries or snapshot
+        self._forwarded_reads: dict[
+            bytes, tuple[int, int]
+        ] = {}  # context -> tick and commit index at its forwarding, in that order
         self.handlers: Handlers = {
             Append: self._on_append,
             Heartbeat: self._on_heartbeat,
@@ -66,6 +69,7 @@ class Follower:
         self._node.timer.on_leader_contact()
         node, log = self._node, self._node.log
         prev_index, entries = append.prev_index, append.entries
+        self._compared = True
         if prev_index <= log.commit and (conflict := self._committed_conflict(append)):
             node.lost_index = conflict
         elif prev_index < log.commit:
@@ -94,11 +98,11 @@ class Follower:
         Raft rules that out (paper 5.4.3), unless a quorum was started from older copies of its directories. This node then has a
         history that the cluster has lost, and its acknowledgements would count for entries that it does not have.
         """
-        log = self._node.log
-        shared = min(len(append.entries), log.commit - append.prev_index)
-        index = append.prev_index + shared
-        term = append.entries[shared - 1].term if shared else append.prev_term
-        return index if self._has_committed_another(index, term) and self._is_well_formed(append) else 0
+        conflict = append.prev_index if self._has_committed_another(append.prev_index, append.prev_term) else 0
+        for entry in append.entries[: self._node.log.commit - append.prev_index]:  # each: both histories may end in one term
+            if not conflict and self._has_committed_another(entry.index, entry.term):
+                conflict = entry.index
+        return conflict if conflict and self._is_well_formed(append) else 0
 
     def _has_committed_another(self, index: int, term: int) -> bool:
         log = self._node.log
@@ -156,6 +160,7 @@ class Follower:
         if not snapshot.membership.voters or snapshot.term > install.term:
             node.ignore("malformed snapshot")
             return
+        self._compared = True
         if self._has_committed_another(snapshot.index, snapshot.term):
             node.lost_index = snapshot.index
             return
@@ -189,16 +194,23 @@ class Follower:
             raise ReadDroppedError(f"read {context!r}: no leader is known")
         if len(self._forwarded_reads) >= node.config.max_pending_reads:
             raise ReadDroppedError(f"read {context!r}: {len(self._forwarded_reads)} reads are pending")
-        self._forwarded_reads[context] = self._ticks
+        self._forwarded_reads[context] = self._ticks, node.log.commit
         node.send(ReadIndex(node.node_id, node.leader_id, node.term, context))
 
     def _on_read_index_reply(self, reply: ReadIndexReply) -> None:
-        if self._forwarded_reads.pop(reply.context, None) is None:
+        forwarded = self._forwarded_reads.pop(reply.context, None)
+        if forwarded is None:
             self._node.ignore("response without a pending read")
         elif reply.reject:
             self._node.dropped_reads.append(reply.context)
-        else:
-            self._node.reads.append(ReadState(reply.context, max(reply.index, self._least_read_index())))
+        elif (
+            reply.index < forwarded[1]
+        ):  # the leader lacks an entry that was committed before the read: see `_committed_conflict`
+            self._node.lost_index = forwarded[1]
+        elif (least := self._least_read_index()) or self._compared or self._acknowledged:
+            self._node.reads.append(ReadState(reply.context, max(reply.index, least)))
+        else:  # another leader may have had the same term. This one has no acknowledgement, so it is about to send entries
+            self._node.dropped_reads.append(reply.context)
 
     def _least_read_index(self) -> int:
         """A read index is an entry of the leader's term. Until this node has committed one, its own entries may be those of a lost
@@ -211,7 +223,7 @@ class Follower:
         """Drops forwarded reads whose request or response was lost."""
         oldest = self._ticks - self._node.config.election_ticks
         while self._forwarded_reads:
-            context, forwarded_at = next(iter(self._forwarded_reads.items()))
+            context, (forwarded_at, _) = next(iter(self._forwarded_reads.items()))
             if forwarded_at > oldest:
                 return
             del self._forwarded_reads[context]

@@ -158,3 +158,33 @@ def test_a_read_waits_for_an_entry_of_the_leaders_term_even_if_its_index_is_comm
     follower.read_index(b"read")
     follower.step(m.ReadIndexReply(3, 2, 2, b"read", 1))
     assert (follower.commit, follower.ready().reads) == (1, [(b"read", 2)])
+
+
+def test_a_read_index_below_the_commit_index_at_the_reads_start_exposes_another_history_in_the_same_term():
+    follower = leader()[2]
+    follower.step(m.Append(3, 2, 2, 1, 1, 3, (m.Entry(2, 2, m.EntryKind.NORMAL, b""), m.Entry(3, 2, m.EntryKind.NORMAL, b""))))
+    follower.read_index(b"read")
+    follower.step(m.ReadIndexReply(3, 2, 2, b"read", 2))
+    assert (follower.lost_index, follower.ready().reads) == (3, [])
+
+
+def test_a_read_index_that_later_commits_have_overtaken_is_served():
+    follower = leader()[2]
+    follower.step(m.Append(3, 2, 2, 1, 1, 2, (m.Entry(2, 2, m.EntryKind.NORMAL, b""), m.Entry(3, 2, m.EntryKind.NORMAL, b""))))
+    follower.read_index(b"read")
+    follower.step(m.Heartbeat(3, 2, 2, 3))
+    follower.step(m.ReadIndexReply(3, 2, 2, b"read", 2))
+    assert (follower.commit, follower.lost_index, follower.ready().reads) == (3, 0, [(b"read", 2)])
+
+
+@pytest.mark.parametrize(("acknowledged", "reads"), [(1, [(b"read", 1)]), (0, [])])
+def test_a_restarted_follower_serves_reads_at_once_if_its_leader_has_its_acknowledgement(acknowledged, reads):
+    cluster = leader()
+    cluster.propose(1, b"stores the commit index")
+    cluster.settle()
+    cluster.restart(2)
+    follower = cluster[2]
+    follower.step(m.Heartbeat(1, 2, 1, acknowledged))
+    follower.read_index(b"read")
+    follower.step(m.ReadIndexReply(1, 2, 1, b"read", 1))
+    assert (follower.commit, follower.ready().reads) == (1, reads)

@@ -16,16 +16,19 @@ def copy_of(engine):
     return copy
 
 
-async def lose_history(cluster, new_writes):
-    """Returns the third member, not started yet."""
+async def lose_history(cluster, new_writes, *, same_term):
+    """Returns the third member, not started yet. `same_term`: both histories end with entries of the same term."""
     *copied, third = cluster.nodes.values()
     await insist(lambda: third.put("key", "shared"))
     await asyncio.sleep(1)
     copies = [copy_of(node.engine) for node in copied]
     for _ in range(20):
         await insist(lambda: third.put("key", "lost"))
+    if same_term:  # as after a leader's graceful stop
+        await (await cluster.leader()).replica.transfer_leadership()
     await asyncio.sleep(1)
     await insist(lambda: third.put("other", "syncs the applied index"))
+    lost_term = third.replica.term
     for node in cluster.nodes.values():
         node.crash()
     for node, copy in zip(copied, copies, strict=True):
@@ -33,6 +36,7 @@ async def lose_history(cluster, new_writes):
         node.start()
     for _ in range(new_writes):
         await insist(lambda: copied[0].put("key", "new"))
+    assert (copied[0].replica.term == lost_term) == same_term
     return third
 
 
@@ -40,9 +44,10 @@ async def lose_history(cluster, new_writes):
     ("new_writes", "settings"),
     [*((count, {}) for count in (1, 19, 20, 21, 40)), (15, {"snapshot_count": 5, "catch_up_entries": 2})],
 )
-def test_the_third_member_serves_no_read_from_its_history_and_stops(new_writes, settings):
+@pytest.mark.parametrize("same_term", [False, True])
+def test_the_third_member_serves_no_read_from_its_history_and_stops(new_writes, settings, same_term):
     async def scenario(cluster):
-        third = await lose_history(cluster, new_writes)
+        third = await lose_history(cluster, new_writes, same_term=same_term)
         third.start()
         with pytest.raises(RequestError):
             await third.get("key")
