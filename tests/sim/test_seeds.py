@@ -52,6 +52,11 @@ def test_a_check_that_reads_a_damaged_entry_before_its_node_raises_no_alarm() ->
     assert result.verdict == OK, str(result)
 
 
+def test_a_member_may_learn_of_its_removal_while_the_only_other_one_restarts() -> None:
+    result = run_seed(9302843, workload="swarm")
+    assert result.verdict == OK, str(result)
+
+
 def test_no_script_waits_for_a_command_that_an_older_member_lacks() -> None:
     result = run_seed(5, workload="swarm")
     assert result.verdict == OK, str(result)

@@ -101,6 +101,8 @@ class SimCluster:
         """Numbers of the machines whose stored data was corrupted."""
         self._diverged = 0
         """The number of the machine whose state was changed on purpose, and is not checked any more."""
+        self._removed: set[int] = set()
+        """The removals that nodes had applied when they ended."""
         self.failpoints: list[tuple[int, str, Callable[[int], None]]] = []
         """Failpoints that no node has reached yet: (number of the machine, or 0 for any; name; action)."""
         self.message_checks: list[Callable[[Message, NodeInstance], None]] = []
@@ -225,7 +227,7 @@ class SimCluster:
 
     def _was_removed(self, member_id: int) -> bool:
         instances = (machine.instance for machine in self.machines.values())
-        return any(member_id in instance.machine.removed for instance in instances if instance is not None)
+        return member_id in self._removed or any(member_id in each.machine.removed for each in instances if each is not None)
 
     # --- starting and ending -----------------------------------------------------------------------------------------
 
@@ -265,6 +267,7 @@ class SimCluster:
             if self.activities is not None:
                 self.activities.observe(machine.instance, STOPPING)
             self.note(f"node {number}", "loses power" if power else "ends")
+            self._removed.update(machine.instance.machine.removed)
             machine.end(self.network, power=power, graceful=graceful)
             self.sockets.end(number, power=power)
 
