@@ -5,6 +5,7 @@ from contextlib import contextmanager
 
 from raftkv.client.transport.channel import CallResult
 from raftkv.client.transport.method import LEASE_KEEP_ALIVE_PATH, WATCH_PATH
+from raftkv.errors import LeaseNotFoundError
 from raftkv.pb import rpc
 from raftkv.recipes.requests import delete, put, txn
 from tests.client.cluster_in_memory import Node
@@ -26,6 +27,8 @@ class RefusingNode(Node):
     async def unary(self, call):
         await asyncio.sleep(0.001)
         if CALLS in self.cluster.refused:
+            if isinstance(self.cluster.refusal, LeaseNotFoundError):  # a server says that only of a lease that has ended
+                self.cluster.end_granted_leases()
             return CallResult(self.cluster.refusal.code, str(self.cluster.refusal), b"", ())
         return await super().unary(call)
 
@@ -42,6 +45,20 @@ class RefusingCluster(KeysInMemory):
         super().__init__()
         self.nodes = [RefusingNode(self, node.endpoint) for node in self.nodes]
         self.refusal, self.refused = None, set()
+        self._granted = []
+
+    def _grant(self, request):
+        self._granted.append(request.ID)
+        return super()._grant(request)
+
+    def _revoke(self, request):
+        self.leases.setdefault(request.ID, 0)  # it may have ended
+        return super()._revoke(request)
+
+    def end_granted_leases(self):
+        for lease in self._granted:
+            if self.leases.pop(lease, None) is not None:
+                self.drop_keys(lease)
 
     @contextmanager
     def refusing(self, refusal, scope):

@@ -5,7 +5,7 @@ from contextlib import aclosing, suppress
 
 import pytest
 
-from raftkv.errors import BY_TEXT, PermissionDeniedError, RaftKVError
+from raftkv.errors import BY_TEXT, PermissionDeniedError, RaftKVError, RequestTooLargeError
 from raftkv_chaos.sim.machine.loop import run
 from tests.campaigns import campaign
 from tests.client.refusing_cluster import SCOPES, RefusingCluster
@@ -90,7 +90,8 @@ async def waiting_elector(client, cluster, trouble):
 async def registration(client, cluster, trouble):
     async with client.party("x").register("old") as member:
         await trouble(lambda: member.update("new"))
-        assert [each.value for each in cluster.keys().values()] == [b"new"]
+        is_too_large = isinstance(cluster.refusal, RequestTooLargeError)  # `update` promises to keep the former data then
+        assert [each.value for each in cluster.keys().values()] in ([b"new"], [b"old" if is_too_large else b"new"])
         cluster.delete(member.seat.key)
         await asyncio.sleep(2)
         assert list(cluster.keys()) == [member.seat.key]
