@@ -317,8 +317,8 @@ class NodeUnfitError(RaftKVError):
     """The node failed its preflight checks and has not joined the job."""
 
     def __init__(self, job: str, node: str, failures: list[str]) -> None:
-        purpose = f"job {job}" if job else "training"
-        super().__init__(f"{node} is not fit for {purpose}: {'; '.join(failures)}")
+        verdict = f"is not fit for job {job}" if job else "is not fit for training"
+        super().__init__(f"{node} {verdict}: {'; '.join(failures)}")
         self.job = job
         self.node = node
         self.failures = failures
