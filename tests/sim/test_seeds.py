@@ -57,6 +57,11 @@ def test_a_member_may_learn_of_its_removal_while_the_only_other_one_restarts() -
     assert result.verdict == OK, str(result)
 
 
+def test_a_put_without_a_request_id_may_add_an_item_again_after_it_was_done() -> None:
+    result = run_seed(9400809, workload="swarm")
+    assert result.verdict != VIOLATION, str(result)
+
+
 def test_no_script_waits_for_a_command_that_an_older_member_lacks() -> None:
     result = run_seed(5, workload="swarm")
     assert result.verdict == OK, str(result)

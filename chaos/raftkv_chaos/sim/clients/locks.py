@@ -54,6 +54,8 @@ class Holdings:
     beliefs: dict[str, list[Belief]] = field(default_factory=dict)
     items: dict[bytes, bool] = field(default_factory=dict)
     """For each item that a program has tried to put: whether that was acknowledged."""
+    put_without_id: set[bytes] = field(default_factory=set)
+    """Items that were put as into etcd, where a lost response may add an item again after it was done."""
     done_at: dict[bytes, float] = field(default_factory=dict)
     """When an item was done; infinity while that is not acknowledged."""
     additions: int = 0
@@ -201,11 +203,15 @@ class QueueWorker(Holder):
         if self.rng.random() < 0.5:
             item = to_bytes(f"<{self.unique()}>")
             shared.items[item] = False
+            if any(proxy.as_etcd for proxy in self.loop.proxies.values()):
+                shared.put_without_id.add(item)
             await queue.put(item, priority=self.rng.randint(-1, 1))
             shared.items[item] = True
             return
         began = self.cluster.now()
         job = await queue.claim(timeout=1.0)
+        if job.value in shared.put_without_id and job.attempt == 1 and job.value in shared.done_at:
+            shared.done_at[job.value] = float("inf")
         if job.value not in shared.items or shared.done_at.get(job.value, began) < began:
             raise ViolationError("queue", f"{self.process} has claimed {job.value!r}, which was done or never put")
         if job.attempt > MAX_ATTEMPTS:
