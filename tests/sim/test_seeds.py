@@ -62,6 +62,12 @@ def test_a_put_without_a_request_id_may_add_an_item_again_after_it_was_done() ->
     assert result.verdict != VIOLATION, str(result)
 
 
+@pytest.mark.exhaustive
+def test_groups_meet_once_a_removed_node_without_peers_is_stopped() -> None:
+    result = run_seed(9401582, workload="swarm")
+    assert result.verdict == OK, str(result)
+
+
 def test_no_script_waits_for_a_command_that_an_older_member_lacks() -> None:
     result = run_seed(5, workload="swarm")
     assert result.verdict == OK, str(result)

@@ -84,16 +84,38 @@ async def drill(clients: Sequence[SimClient], training_traffic: TrainingTraffic,
         groups.pop().stays_dead = True
     if _keeps_legacy_rules(cluster):
         trainers = []
-    wanted = frozenset(group.name for group in groups)
     if len(groups) >= training_traffic.min_replicas:
-        await _until(
-            lambda: all(group.last_quorum == wanted for group in groups),
-            lambda: f"the quorums { ({group.name: sorted(group.last_quorum) for group in groups}) } are not {sorted(wanted)}",
-        )
+        await _drill_groups(groups, cluster)
     for group in groups:
         group.stop()
     if len(trainers) >= training_traffic.min_nodes:
         await _drill_trainers(trainers, training_traffic, cluster)
+
+
+async def _drill_groups(groups: Sequence[ReplicaGroup], cluster: SimCluster) -> None:
+    """A removed node whose peers are all gone never learns of its removal, and each call to it takes a whole timeout.
+
+    It needs an operator (raftkv.server.peer.admission), who stops it after DRILL_S.
+    """
+    wanted = frozenset(group.name for group in groups)
+    try:
+        await _until_in_quorum(groups, wanted)
+    except ViolationError:
+        members = {member.ID for member in cluster.known_members()}
+        strays = [machine for machine in cluster.running() if machine.member_id not in members]
+        if not strays:
+            raise
+        for machine in strays:
+            machine.retired = True
+            cluster.end(machine.number, power=False)
+        await _until_in_quorum(groups, wanted)
+
+
+async def _until_in_quorum(groups: Sequence[ReplicaGroup], wanted: frozenset[str]) -> None:
+    await _until(
+        lambda: all(group.last_quorum == wanted for group in groups),
+        lambda: f"the quorums { ({group.name: sorted(group.last_quorum) for group in groups}) } are not {sorted(wanted)}",
+    )
 
 
 async def _drill_trainers(trainers: Sequence[Trainer], traffic: TrainingTraffic, cluster: SimCluster) -> None:
