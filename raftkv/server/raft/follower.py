@@ -31,9 +31,7 @@ class Follower:
         self._ticks = 0
         self._acknowledged = 0  # the leader knows that the log matches its own up to here
         self._compared = False  # with this leader's entries or snapshot
-        self._forwarded_reads: dict[
-            bytes, tuple[int, int]
-        ] = {}  # context -> tick and commit index at its forwarding, in that order
+        self._forwarded_reads: dict[bytes, tuple[int, int]] = {}  # context -> tick and commit index then; oldest first
         self.handlers: Handlers = {
             Append: self._on_append,
             Heartbeat: self._on_heartbeat,
@@ -203,9 +201,8 @@ class Follower:
             self._node.ignore("response without a pending read")
         elif reply.reject:
             self._node.dropped_reads.append(reply.context)
-        elif (
-            reply.index < forwarded[1]
-        ):  # the leader lacks an entry that was committed before the read: see `_committed_conflict`
+        elif reply.index < forwarded[1]:
+            # The leader lacks an entry that was committed before the read: see `_committed_conflict`.
             self._node.lost_index = forwarded[1]
         elif (least := self._least_read_index()) or self._compared or self._acknowledged:
             self._node.reads.append(ReadState(reply.context, max(reply.index, least)))
