@@ -181,9 +181,8 @@ class JobDetails(Tabular):
                 yield from ((name, exclusion_of(each)) for each in history.exclusions)
             elif name == "Reason" and job.phase == pb.FORMED:
                 yield "Last round", first_cause(job.reason)
-            elif (
-                name != "Reason" or job.outcome != pb.FAILED or history is None
-            ):  # the diagnosis of a failed job has its reason
+            elif name != "Reason" or job.outcome != pb.FAILED or history is None:
+                # With a history, the diagnosis of a failed job has its reason.
                 yield name, value
 
     def _workers(self, world: pb.WorldResponse, steps: pb.JobSteps) -> Iterator[list[str]]:
