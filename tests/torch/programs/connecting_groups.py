@@ -8,10 +8,12 @@ import torch
 import torch.distributed as dist
 
 TIMEOUT = timedelta(seconds=100)
+VALUES = []  # before torch 2.8, a group's end can hang if its thread has to free a tensor
 
 
 def check_sum(ranks, group=None):
     value = torch.tensor(dist.get_rank())
+    VALUES.append(value)
     dist.all_reduce(value, group=group)
     assert value.item() == sum(ranks)
 
