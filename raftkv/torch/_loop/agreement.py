@@ -17,7 +17,7 @@ from torch.distributed.checkpoint import CheckpointException
 
 from raftkv.errors import ConfigError, RoundOverError
 from raftkv.log_line import log_line
-from raftkv.torch._loop.torch_private import check_for_votes, copy_default_timeout
+from raftkv.torch._loop.torch_private import check_for_votes, copy_default_timeout, end_without_deadlock
 
 Result = TypeVar("Result")
 MAX_GLOO_WORKERS = 128
@@ -56,6 +56,7 @@ def prepare_votes() -> None:
     group = None
     try:
         group = dist.new_group(backend="gloo", timeout=CONNECT_TIMEOUT, group_desc=VOTES)
+        end_without_deadlock(group)
     except RuntimeError as error:  # NCCL also works where gloo finds no route
         log_line(f"gloo cannot connect, so each step waits for the device. Set GLOO_SOCKET_IFNAME ({error})")
     if not any_worker(group is None)[0]:

@@ -18,7 +18,7 @@ import torch.distributed as dist
 
 from raftkv.torch._loop.agreement import any_worker
 from raftkv.torch._loop.records import announce_checkpoint, confirm_checkpoint
-from raftkv.torch._loop.torch_private import tree_map
+from raftkv.torch._loop.torch_private import end_without_deadlock, tree_map
 from raftkv.torch._loop.training import TrainingRun
 from raftkv.training.manifest import Manifest
 
@@ -31,7 +31,9 @@ def group_for_saves() -> Any:
     if not dist.is_initialized():
         return None
     if dist.group.WORLD not in _GROUPS:
-        _GROUPS[dist.group.WORLD] = weakref.ref(dist.new_group(backend="gloo"))
+        group = dist.new_group(backend="gloo")
+        end_without_deadlock(group)
+        _GROUPS[dist.group.WORLD] = weakref.ref(group)
     return _GROUPS[dist.group.WORLD]()
 
 

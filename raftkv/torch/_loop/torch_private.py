@@ -6,6 +6,7 @@ from contextlib import AbstractContextManager, suppress
 from datetime import timedelta
 from functools import partial
 from typing import Any
+from weakref import WeakKeyDictionary
 
 import torch
 import torch.distributed as dist
@@ -15,9 +16,11 @@ from torch.optim import Optimizer
 
 from raftkv._torch_version import OLDEST
 from raftkv.torch._loop.libraries import Library
-from raftkv.torch._loop.patching import replaced
+from raftkv.torch._loop.patching import is_older, replaced
 
 TORCH = Library("torch", str(torch.__version__), ".".join(map(str, OLDEST)), "2.13")
+_CPU_BACKENDS: WeakKeyDictionary[Any, Any] = WeakKeyDictionary()
+"""By group; see `end_without_deadlock`."""
 
 
 def check_for_training() -> None:
@@ -119,6 +122,25 @@ def copy_default_timeout(group: Any, device: torch.device) -> None:
     timeout: timedelta = getattr(getattr(backend, "options", None), "_timeout", dist.constants.default_pg_timeout)
     set_timeout = getattr(c10d, "set_timeout", None) or c10d._set_pg_timeout  # the first since torch 2.14
     set_timeout(timeout, group)
+
+
+def end_without_deadlock(*groups: Any) -> None:
+    """Makes the end of these groups release the GIL. Afterwards, functional collectives may no longer find them by name.
+
+    Before 2.8, torch holds the GIL while it joins gloo's threads, which need it to free the tensors of their last collectives. Only the
+    backend's Python object releases it, so that has to be the last reference: it outlives the group, which no registry keeps.
+    """
+    if is_older(TORCH.version, "2.8"):
+        TORCH.require(["_unregister_process_group"], c10d)
+        for group in groups:
+            with suppress(RuntimeError):  # the group has no backend for the CPU
+                _CPU_BACKENDS[group] = group._get_backend(torch.device("cpu"))
+                c10d._unregister_process_group(group.group_name)
+
+
+def all_groups() -> list[Any]:
+    """Those of which this process is a member."""
+    return [*c10d._world.pg_names]
 
 
 def around_new_groups(wrapper: Callable[..., Any]) -> AbstractContextManager[None]:

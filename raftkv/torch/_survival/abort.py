@@ -51,6 +51,7 @@ class Abort:
     def destroy(self) -> None:
         """Lets `init_process_group` be called again. Only the main thread may call this."""
         self.interrupt()
+        torch_private.end_without_deadlock(*torch_private.all_groups())
         if self._aborted:
             _RETIRED.append(self._aborted)
             if dist.is_initialized():
