@@ -12,6 +12,7 @@ import atexit
 import os
 import signal
 import sys
+import traceback
 from importlib import import_module
 from types import FrameType
 from typing import Any
@@ -64,13 +65,18 @@ def while_loading() -> None:
     main()
 
 
+def is_moment(frame: FrameType) -> bool:
+    """Not within the search for descendants, whose length depends on the number of processes on the machine."""
+    return all(caller.f_code.co_name != "descendants" for caller, _ in traceback.walk_stack(frame))
+
+
 def run(number: int, at_call: int) -> None:
     """One run, interrupted at a call."""
     calls = 0
 
     def look(frame: FrameType, event: str, _: Any) -> None:
         nonlocal calls
-        calls += 1
+        calls += is_moment(frame)
         if calls == at_call:
             sys.setprofile(None)
             interrupt(number)
@@ -91,7 +97,7 @@ def count_calls() -> int:
 
         def look(frame: FrameType, event: str, _: Any) -> None:
             nonlocal calls
-            calls += 1
+            calls += is_moment(frame)
 
         silence()
         sys.setprofile(look)
