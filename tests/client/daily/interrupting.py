@@ -12,7 +12,6 @@ import atexit
 import os
 import signal
 import sys
-import traceback
 from importlib import import_module
 from types import FrameType
 from typing import Any
@@ -29,6 +28,7 @@ COMMANDS = (
     "raftkv_cli.commands.doctor",
     "raftkv_cli.commands.lock",
 )
+SEARCHING: list[FrameType] = []
 
 
 def interrupt(moment: int) -> None:
@@ -65,9 +65,11 @@ def while_loading() -> None:
     main()
 
 
-def is_moment(frame: FrameType) -> bool:
+def is_moment(frame: FrameType, event: str) -> bool:
     """Not within the search for descendants, whose length depends on the number of processes on the machine."""
-    return all(caller.f_code.co_name != "descendants" for caller, _ in traceback.walk_stack(frame))
+    if frame.f_code.co_name == "descendants":
+        SEARCHING[:] = [] if event == "return" else [frame]
+    return not SEARCHING
 
 
 def run(number: int, at_call: int) -> None:
@@ -76,7 +78,7 @@ def run(number: int, at_call: int) -> None:
 
     def look(frame: FrameType, event: str, _: Any) -> None:
         nonlocal calls
-        calls += is_moment(frame)
+        calls += is_moment(frame, event)
         if calls == at_call:
             sys.setprofile(None)
             interrupt(number)
@@ -97,7 +99,7 @@ def count_calls() -> int:
 
         def look(frame: FrameType, event: str, _: Any) -> None:
             nonlocal calls
-            calls += is_moment(frame)
+            calls += is_moment(frame, event)
 
         silence()
         sys.setprofile(look)
