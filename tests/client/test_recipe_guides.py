@@ -28,6 +28,7 @@ SAVED = re.compile(
 )
 ALL_MEMBERS = "127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379"
 SERVE = """
+import sys; sys.path.insert(0, "")  # as uvicorn does, also under PYTHONSAFEPATH
 import asyncio, app
 
 async def main():
