@@ -178,7 +178,8 @@ async def _end_everything() -> None:
     loop = asyncio.get_running_loop()
     await loop.shutdown_asyncgens()
     await forked.close_all(loop)
-    await loop.shutdown_default_executor()
+    with suppress(RuntimeError):  # Python 3.12 may start no thread at its exit, by when it has joined those of the executor
+        await loop.shutdown_default_executor()
 
 
 _HOLDER = _LoopThreadHolder()

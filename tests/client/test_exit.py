@@ -130,3 +130,12 @@ def test_debug_logs_of_a_program_have_no_headers(endpoint: str) -> None:
             logging.getLogger().handlers[0].flush()
     """)
     assert "hpack" not in output
+
+
+def test_the_end_is_quiet_after_the_client_has_used_a_pooled_thread(endpoint: str) -> None:
+    run("""
+        import asyncio
+        from raftkv.client.loop_thread import loop_thread
+
+        loop_thread().run(asyncio.to_thread(int))  # as the lookup of a name does
+    """)
