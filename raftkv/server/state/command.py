@@ -168,6 +168,7 @@ SET_JOB_RULES_5 = _command("set_job_rules_5", INTERNAL, lambda state, request: s
 SET_JOB_RULES_6 = _command("set_job_rules_6", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
 SET_JOB_RULES_7 = _command("set_job_rules_7", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
 SET_JOB_RULES_8 = _command("set_job_rules_8", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
+SET_JOB_RULES_9 = _command("set_job_rules_9", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
 FORM_QUORUM = _command(
     "form_quorum", INTERNAL, lambda state, request: state.lighthouses.form(request, state.entry_term), writes=True
 )

@@ -25,6 +25,7 @@ from raftkv.server.state.command import (
     SET_JOB_RULES_6,
     SET_JOB_RULES_7,
     SET_JOB_RULES_8,
+    SET_JOB_RULES_9,
     body,
 )
 from raftkv.server.state.jobs import Timer, rules
@@ -43,6 +44,7 @@ _SET_RULES = {
     6: SET_JOB_RULES_6,
     7: SET_JOB_RULES_7,
     8: SET_JOB_RULES_8,
+    9: SET_JOB_RULES_9,
 }
 """By version. Each has a command of its own, because members report the commands that they know."""
 

@@ -28,7 +28,7 @@ from google.protobuf.message import Message
 
 from raftkv.pb.rendezvous import AnnounceRequest, CloseRequest, JoinRequest, LeaveRequest, ReopenRequest, ReportRequest
 
-VERSION = 8
+VERSION = 9
 MAX_JOBS = 10_000
 """Including closed ones. The limit of the legacy rules, and the default."""
 CHANGE_SINCE = {"discard": 1, "reopen": 2, "hand_over": 2}
