@@ -7,6 +7,7 @@ An event is a dict. Apart from `module`, it has only the fields that have change
     module       the name that the program imports
     variables    digests of all values, because events are written to a file and values may be secrets
     path         sys.path, with absolute folders
+    seeded       the global random generators that have a seed, by their modules
     loaded       the files of new top-level modules, however they have come into sys.modules; "": it has none
 """
 # ruff: noqa: BLE001, PTH100, SLF001 (no error may reach the program, and pathlib and contextlib would be imports)
@@ -20,6 +21,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
+
+CHOSEN_SEEDS = 2**32
+"""Programs choose seeds below this. Those that torch and NumPy draw have 64 and 128 bits."""
 
 
 def digest(value: "str | bytes | None") -> str:
@@ -48,6 +52,10 @@ class ImportEvents:
         self._loaded = set(sys.modules)
         self._follow("putenv")
         self._follow("unsetenv")
+        self._random_has_seed = False
+        self._follows_random = False
+        if "random" in sys.modules:
+            self._follow_random()
 
     def find_spec(self, fullname: str, path: object = None, target: object = None) -> None:  # noqa: ARG002 (a finder's)
         """`importlib.util.find_spec` also calls it, but imports nothing."""
@@ -63,6 +71,8 @@ class ImportEvents:
         try:
             with self._lock:
                 self._report(self._event(module))
+            if module == "random" and not self._follows_random:
+                self._follow_random()
         except Exception:
             self._pid = 0  # later events would lack the changes in this one
 
@@ -70,6 +80,7 @@ class ImportEvents:
         state: dict[str, object] = {
             "variables": dict(self._variables),
             "path": [os.path.abspath(each) for each in sys.path if isinstance(each, str)],
+            "seeded": self._seeded(),
         }
         event = {name: value for name, value in state.items() if self._reported.get(name) != value}
         self._reported = state
@@ -81,6 +92,30 @@ class ImportEvents:
                 name: str(attributes(sys.modules.get(name)).get("__file__") or "") for name in new if "." not in name
             }
         return event
+
+    def _seeded(self) -> "list[str]":
+        seeded = ["random"] if self._random_has_seed else []
+        of_numpy = attributes(sys.modules.get("numpy.random.mtrand")).get("_rand")
+        if of_numpy is not None and of_numpy._bit_generator._seed_seq is None:
+            seeded.append("numpy.random")
+        of_torch = attributes(sys.modules.get("torch")).get("default_generator")
+        if of_torch is not None and of_torch.initial_seed() < CHOSEN_SEEDS:
+            seeded.append("torch")
+        return seeded
+
+    def _follow_random(self) -> None:
+        """Its state does not show a seed. No event follows the end of `import random`, so this replaces the base class's method."""
+        import _random  # noqa: PLC0415 (`random` imports it, too)
+
+        self._follows_random = True
+        call = _random.Random.seed
+
+        def seed(generator: "Any", value: object = None, /) -> None:
+            call(generator, value)
+            if generator is attributes(sys.modules.get("random")).get("_inst"):
+                self._random_has_seed = value is not None
+
+        setattr(_random.Random, "seed", seed)  # noqa: B010 (mypy rejects the assignment)
 
     def _follow(self, name: str) -> None:
         """`os.environ` calls these functions for each change, and so do programs that set a variable only for C."""
