@@ -41,6 +41,8 @@ for its round's.
 """
 ROUND, RESTARTS = "RAFTKV_ROUND", "RAFTKV_RESTARTS"
 RELAY = "RAFTKV_RELAY"
+NODE_ADDRESS = "RAFTKV_NODE_ADDRESS"
+"""From the agent: its --local-addr, or else the host name."""
 SIZE_TRIALS = "RAFTKV_SIZE_TRIALS"
 """Not empty if both the agent and the cluster treat an untried size as a trial."""
 UNVERIFIED = "RAFTKV_UNVERIFIED"

@@ -19,7 +19,7 @@ from raftkv.client.jobs.options import Options
 from raftkv.client.jobs.participant import Participant, channel_of
 from raftkv.client.jobs.relay import Relay
 from raftkv.client.jobs.waiting import explained, loopback_hint
-from raftkv.client.jobs.worker import RELAY, SIZE_TRIALS
+from raftkv.client.jobs.worker import NODE_ADDRESS, RELAY, SIZE_TRIALS
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.embed.job import job_members
 from raftkv.pb import rendezvous as pb
@@ -54,6 +54,7 @@ class Membership:
         self._parameters = parameters
         self._options = Options(parameters.config, label)
         self._diagnosis = diagnosis
+        self._address = store.address
         self._take_part = participation(parameters, job_settings(parameters), address=store.address, data=store.port)
         self._launcher: Any = None
         """torch's agent."""
@@ -131,7 +132,8 @@ class Membership:
         _, participant, _, relay = self.joined().value
         place = Place(participant.job, participant.node, world.token, round=world.number, restarts=world.restarts)
         has_trials = self._launcher is not None and self.status is not None and self.status.rules >= 6
-        return self.access.environment() | place.environment() | {RELAY: relay.address, SIZE_TRIALS: "1" if has_trials else ""}
+        of_agent = {NODE_ADDRESS: self._address, RELAY: relay.address, SIZE_TRIALS: "1" if has_trials else ""}
+        return self.access.environment() | place.environment() | of_agent
 
     def leave(self) -> None:
         """Idempotent."""
