@@ -43,6 +43,7 @@ NATIVE = (
     "raftkv/server/peer/tcp.py",
     "raftkv/server/replica/applier.py",
     "raftkv/server/replica/backend_quota.py",
+    "raftkv/server/replica/flow_control.py",
     "raftkv/server/replica/leader/conf_change_queue.py",
     "raftkv/server/replica/leader/forwarded_proposals.py",
     "raftkv/server/replica/leader/pending_voters.py",

@@ -17,6 +17,7 @@ from raftkv.setting_text import duration_s, not_a_duration
 from raftkv.tls.names import is_host
 from raftkv.tls.settings import TLSSettings
 
+MAX_LEADER_PRIORITY = 1000
 MAX_ELECTION_TIMEOUT_MS = 50_000
 MIN_ELECTION_TICKS = 5
 MIN_PROGRESS_INTERVAL_S = 0.1
@@ -189,6 +190,9 @@ class ServerConfig:
     )
     heartbeat_interval: int = _option(100, "Milliseconds between heartbeats of the leader.")
     election_timeout: int = _option(1000, "Milliseconds without a heartbeat after which a follower starts an election.")
+    leader_priority: int = _option(
+        0, "Leadership moves to the voter with the highest priority, from 0 to 1000, once it has been caught up for a minute."
+    )
     snapshot_count: int = _option(
         10_000, "Number of applied entries after which the Raft log is compacted; earlier if it has 1 GiB."
     )
@@ -443,6 +447,8 @@ class ServerConfig:
             )
 
     def _check_limits(self) -> None:
+        if not 0 <= self.leader_priority <= MAX_LEADER_PRIORITY:
+            raise ConfigError(f"--leader-priority: must be from 0 to {MAX_LEADER_PRIORITY}, not {self.leader_priority}")
         for limit in self.POSITIVE:
             if getattr(self, limit) <= 0:
                 raise ConfigError(f"--{_flag(limit)}: must be positive, not {getattr(self, limit)}")

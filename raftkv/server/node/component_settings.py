@@ -19,7 +19,7 @@ MESSAGE_OVERHEAD_BYTES = 512 * 1024
 MAX_APPENDS = 2
 """Unacknowledged Appends to one follower: one that the follower handles while the next one is sent. More make smaller batches,
 and every batch costs a sync, a message and a turn on each node: with 100 clients, 2 had 15 % more throughput than 4, and 4 needed a
-fifth less CPU than 512.
+fifth less CPU than 512. Slow links get more (raftkv.server.replica.flow_control).
 """
 MAX_APPEND_BYTES = 256 * 1024
 """With MAX_APPENDS, this limits what a leader reads from disk at once for a follower that is behind to some milliseconds."""
@@ -46,6 +46,8 @@ def replica_settings(config: ServerConfig, identity: Identity) -> ReplicaSetting
         cluster_id=identity.cluster_id,
         node_id=identity.node_id,
         tick_s=config.heartbeat_interval / 1000,
+        election_timeout_s=config.election_timeout / 1000,
+        leader_priority=config.leader_priority,
         snapshot_count=config.snapshot_count,
         catch_up_entries=config.snapshot_catchup_entries,
         timeout_s=REQUEST_TIMEOUT_S + 2 * config.election_timeout / 1000,

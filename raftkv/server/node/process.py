@@ -229,6 +229,7 @@ def background_tasks(node: Node, config: ServerConfig) -> Iterator[Coroutine[Any
     """Returns the tasks that run as long as the node."""
     replica = node.replica
     yield node.probes.run()
+    yield replica.priority.run(node.probes.reaches_quorum)
     yield publish(replica, config.name, [str(url) for url in config.client_urls])
     yield limit_recorded_responses(replica)
     yield disarm_removed_members(replica)

@@ -57,6 +57,7 @@ class PeerMethod(IntEnum):
     FIND_OWNERS = 13
     RECEIVES_SNAPSHOT = 14
     HASH_TABLES = 15
+    LEADER_PRIORITY = 16
 
 
 @dataclass(frozen=True, slots=True)

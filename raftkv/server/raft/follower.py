@@ -19,6 +19,9 @@ from raftkv.server.raft.messages import (
 from raftkv.server.raft.node import Handlers, NodeState, Proposals, RoleTransitions
 from raftkv.server.raft.ready import RaftRole, ReadState
 
+READ_ELECTION_TIMEOUTS = 7
+"""How long a forwarded read can get its response; about the timeout of a request. The driver retries much earlier."""
+
 
 class Follower:
     """A follower of `node.leader_id`, which may be unknown, in one term."""
@@ -45,8 +48,13 @@ class Follower:
     def tick(self) -> None:
         self._ticks += 1
         self._expire_reads()
-        if self._node.timer.tick(first=self.is_successor()) and self._node.may_campaign():
-            self._transitions.become_candidate(pre_vote=self._node.config.pre_vote)
+        node = self._node
+        if not node.timer.tick(first=self.is_successor()):
+            return
+        if node.may_campaign():
+            self._transitions.become_candidate(pre_vote=node.config.pre_vote)
+        elif node.leader_id != NO_NODE:  # a learner must also report that it has lost its leader
+            self._transitions.become_follower(node.term, NO_NODE)
 
     def is_successor(self) -> bool:
         """Returns whether this node is the voter after the leader, in the order of ids."""
@@ -218,7 +226,7 @@ class Follower:
 
     def _expire_reads(self) -> None:
         """Drops forwarded reads whose request or response was lost."""
-        oldest = self._ticks - self._node.config.election_ticks
+        oldest = self._ticks - READ_ELECTION_TIMEOUTS * self._node.config.election_ticks
         while self._forwarded_reads:
             context, (forwarded_at, _) = next(iter(self._forwarded_reads.items()))
             if forwarded_at > oldest:

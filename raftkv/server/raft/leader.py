@@ -73,6 +73,7 @@ class Leader:
         if self._quorum_elapsed >= config.election_ticks and not self._check_quorum():
             return
         if self._disk_stalled():
+            self._node.disk_resignations += 1
             self._resign()
             return
         if self.transfer_target != NO_NODE:
@@ -226,11 +227,20 @@ class Leader:
         progress = self._active_progress(reply.source)
         if progress is None:
             return
-        self.replication.on_heartbeat_reply(progress)
+        if not self._is_extra_heartbeat(reply, progress):
+            self.replication.on_heartbeat_reply(progress)
         self.needs_flush = self.needs_flush or self.replication.needs_append(progress)
         if reply.context:
             progress.read_round = max(progress.read_round, self._read_only.acknowledged_round(reply.context))
             self._serve_confirmed_reads()
+
+    def _is_extra_heartbeat(self, reply: HeartbeatReply, progress: Progress) -> bool:
+        """Whether a read round, not a tick, sent this heartbeat to a probed voter. A slow link has many rounds in flight, and each
+        would repeat the probe with its entries.
+        """
+        if not progress.paused or reply.source not in self._node.memberships.current.voters:
+            return False
+        return self._read_only.acknowledged_round(reply.context) > progress.read_round
 
     def _active_progress(self, source: int) -> Progress | None:
         progress = self.replication.peers.get(source)
@@ -376,8 +386,8 @@ class Leader:
 
     def flush(self) -> None:
         self._append_deferred()
-        self.needs_flush = False
         self.replication.send_appends()
+        self.needs_flush = self.replication.has_more
         self._start_round()
 
     def on_exit(self) -> None:

@@ -79,6 +79,7 @@ class NodeState:
 
     __slots__ = (
         "config",
+        "disk_resignations",
         "dropped_reads",
         "durable_term",
         "ignored",
@@ -108,6 +109,7 @@ class NodeState:
         """The term on disk. Messages of a later term wait until that is synced."""
         self.lost_index = 0
         """An entry that this node has acknowledged and does not have; 0: none is known."""
+        self.disk_resignations = 0
         self.messages: list[Message] = []
         self.messages_after_persist: list[Message] = []
         """Messages that wait until everything up to now is on disk."""

@@ -16,6 +16,9 @@ from enum import IntEnum
 
 from raftkv.server.raft.messages import SnapshotMetadata
 
+BULK_BYTES = 64 * 1024
+"""The limit on messages exists to form batches. A batch of this size is large enough, so each such amount allows one more message."""
+
 
 class ProgressState(IntEnum):
     """See the module's docstring."""
@@ -28,16 +31,28 @@ class ProgressState(IntEnum):
 class Inflights:
     """The unacknowledged Appends to a follower, limited in number and in bytes."""
 
-    __slots__ = ("_bytes", "_max_bytes", "_max_messages", "_sent")
+    __slots__ = ("_bytes", "_max_bytes", "_max_messages", "_sent", "_wide_bytes", "_wide_messages")
 
     def __init__(self, max_messages: int, max_bytes: int) -> None:
         self._max_messages = max_messages
         self._max_bytes = max_bytes
+        self._wide_messages = max_messages
+        self._wide_bytes = max_bytes
         self._sent: deque[tuple[int, int]] = deque()  # (last index, bytes) of each message
         self._bytes = 0
 
     def __len__(self) -> int:
         return len(self._sent)
+
+    @property
+    def size(self) -> int:
+        """The bytes in flight."""
+        return self._bytes
+
+    def widen(self, *, messages: int, size: int) -> None:
+        """Sets the limits for a slow link. They never fall below the configured ones."""
+        self._wide_messages = max(messages, self._max_messages)
+        self._wide_bytes = max(size, self._max_bytes)
 
     def add(self, last_index: int, size: int) -> None:
         """Adds a message whose entries end at `last_index`."""
@@ -46,7 +61,7 @@ class Inflights:
 
     def full(self) -> bool:
         """Returns whether no more messages may be sent."""
-        return len(self._sent) >= self._max_messages or self._bytes >= self._max_bytes
+        return len(self._sent) >= self._wide_messages + self._bytes // BULK_BYTES or self._bytes >= self._wide_bytes
 
     def free_to(self, index: int) -> None:
         """The follower has acknowledged everything up to `index`."""

@@ -36,6 +36,7 @@ from raftkv.server.raft.messages import (
 )
 from raftkv.server.raft.node import NodeState, Proposals, RoleBehaviour
 from raftkv.server.raft.persistence import Persistence
+from raftkv.server.raft.progress import Progress
 from raftkv.server.raft.ready import Persist, RaftRole, Ready, SoftState
 from raftkv.server.raft.status import PeerStatus, Status
 
@@ -258,6 +259,16 @@ class Raft:
         one; 0: none. With one it ignores all messages, and must stop.
         """
         return self._node.lost_index
+
+    @property
+    def disk_resignations(self) -> int:
+        """How often this node has given up leadership because its disk stalled."""
+        return self._node.disk_resignations
+
+    def progress(self, member: int) -> Progress | None:
+        """Returns a member's replication progress; None unless this node leads. The driver may widen its window."""
+        role = self._role
+        return role.replication.peers.get(member) if isinstance(role, Leader) else None
 
     @property
     def pending_snapshot(self) -> SnapshotMetadata | None:

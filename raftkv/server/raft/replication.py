@@ -17,13 +17,15 @@ class Replication:
     that commit, so that it learns of its removal. It counts for no quorum.
     """
 
-    __slots__ = ("_node", "departing", "peers")
+    __slots__ = ("_node", "departing", "has_more", "peers")
 
     def __init__(self, node: NodeState) -> None:
         self._node = node
         self.peers: dict[int, Progress] = {}
         self.departing: dict[int, int] = {}
         """Removed member -> the index of the entry that removes it. Its progress is still in `peers`."""
+        self.has_more = False
+        """Whether `send_appends` has left room in a window. Entries may come from the disk, so a wide one fills over several turns."""
         self.update_membership(active=False)
 
     def update_membership(self, *, active: bool) -> None:
@@ -122,6 +124,7 @@ class Replication:
     def send_appends(self) -> None:
         """Sends Appends to all followers that can get one now."""
         chunks: EntryChunks = {}
+        self.has_more = False
         for member, progress in self.peers.items():
             if member != self._node.node_id:
                 self._send_to(member, progress, chunks)
@@ -134,7 +137,11 @@ class Replication:
                 self._send_append(member, progress, chunks)
         elif progress.state == ProgressState.REPLICATE:
             log = self._node.log
+            turn_limit = progress.inflights.size + self._node.config.max_inflight_bytes
             while progress.next <= log.last_index and not progress.inflights.full():
+                if progress.inflights.size >= turn_limit:
+                    self.has_more = True
+                    return
                 if not self._send_append(member, progress, chunks):
                     return
             if progress.needs_empty_append or progress.sent_commit < log.commit:

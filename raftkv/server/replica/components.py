@@ -22,6 +22,8 @@ class ReplicaSettings:
     node_id: int
     tick_s: float = 0.1
     """The heartbeat interval."""
+    election_timeout_s: float = 1.0
+    leader_priority: int = 0
     snapshot_count: int = 10_000
     """Applied entries after which the log is compacted."""
     catch_up_entries: int = 5_000

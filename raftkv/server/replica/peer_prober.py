@@ -1,7 +1,7 @@
 """Probes the other members once a second: round trip, clock difference, version, replication progress.
 
-Every node probes every other one, because each has other network paths. Nothing depends on the results; they are for metrics
-and operators. Raft and leases compare no clocks, but certificates, logs and people do.
+Every node probes every other one, because each has other network paths. The results are for flow control, leader priorities,
+metrics and operators. Raft and leases compare no clocks, but certificates, logs and people do.
 """
 
 import asyncio
@@ -15,6 +15,7 @@ from raftkv.clock import Clock
 from raftkv.errors import MalformedRequestError, RequestError
 from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
+from raftkv.server.raft.quorum import is_quorum
 from raftkv.server.replica.metrics import Histogram
 from raftkv.server.replica.replica import Replica
 
@@ -71,6 +72,14 @@ class PeerProber:
             response = replica.peer_rpc.call(member, PeerMethod.PROBE, b"", TIMEOUT_S)
             response.add_done_callback(partial(self._answered, member, self._clock.now(), self._unix_time()))
 
+    def reaches_quorum(self) -> bool:
+        """Whether the voters that have responded recently form a quorum with this node."""
+        recent = self._clock.now() - TIMEOUT_S
+        reached = {member for member, probe in self.last.items() if probe.received_at >= recent}
+        reached.add(self._replica.settings.node_id)
+        voters = self._replica.machine.membership.voters
+        return is_quorum(len(reached.intersection(voters)), voters)
+
     def _answered(self, member: int, began: float, wall: float, reply: Reply[bytes]) -> None:
         error = reply.exception()
         if error is not None:
@@ -82,6 +91,7 @@ class PeerProber:
         if histogram is None or len(reply.result()) < _answer.size:
             return
         histogram.observe(took)
+        self._replica.flow_control.probed(member, took)
         (theirs,) = _answer.unpack_from(reply.result())
         version = reply.result()[_answer.size :].decode(errors="replace")
         self.last = {**self.last, member: ProbeResult(theirs - (wall + took / 2), version, began + took)}

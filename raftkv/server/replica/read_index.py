@@ -3,8 +3,8 @@ still leads, and until this node has applied everything that was committed when 
 
     waiting ---begin---> in a round ---read index known---> until it is applied ---> served
 
-Reads that arrive during a round share the next one. A round without a response is never repeated under its own context: its
-reads join a new one (etcd-io/raft#397).
+A round serves all reads that arrived before it began, and no others (etcd-io/raft#397). If its response is overdue, another round
+begins under a new context, because a message may be lost. The link may also just be slow, so the first response to either counts.
 """
 
 from collections import deque
@@ -16,9 +16,9 @@ from raftkv.reply import Reply
 from raftkv.server.threshold import Threshold
 
 RETRY_S = 0.5
-"""A round without a response is given up after this time (etcd: readIndexRetryTime)."""
+"""A round without a response is overdue after this time (etcd: readIndexRetryTime)."""
 MAX_ROUNDS: Threshold = 4
-"""Rounds in progress at once. More would only make the batches smaller."""
+"""Rounds in progress at once on a local network, where more would only make the batches smaller."""
 
 
 class ReadIndexWaiter(NamedTuple):
@@ -41,7 +41,14 @@ class ReadIndexWaiters:
         self._limit = limit
         self._timeout_s = timeout_s
         self._waiting: list[ReadIndexWaiter] = []
-        self._rounds: dict[bytes, tuple[float, list[ReadIndexWaiter]]] = {}
+        self._unconfirmed: deque[tuple[bytes, list[ReadIndexWaiter]]] = deque()
+        """Reads with the context of their first round. Contexts sort in the order of their rounds."""
+        self._rounds: dict[bytes, float] = {}
+        """The time at which each round in progress began."""
+        self._overdue: dict[bytes, float] = {}
+        self._retry_due = False
+        self.wanted_rounds = 0
+        """Raises MAX_ROUNDS on a slow link."""
         self._until_applied: deque[tuple[int, float, list[ReadIndexWaiter]]] = deque()
         self._count = 0
         self.slow = 0
@@ -79,28 +86,35 @@ class ReadIndexWaiters:
     @property
     def waiting(self) -> bool:
         """Whether a round should begin."""
-        return bool(self._waiting) and len(self._rounds) < MAX_ROUNDS
+        has_reads = bool(self._waiting) or (self._retry_due and bool(self._unconfirmed))
+        return has_reads and len(self._rounds) < max(MAX_ROUNDS, self.wanted_rounds)
 
     def begin(self, now: float) -> bytes:
         """Starts a round for all waiting reads, and returns its context."""
         context = self._node_id.to_bytes(8, "big") + self._next.to_bytes(8, "big")
         self._next += 1
-        self._rounds[context] = (now, self._waiting)
-        self._waiting = []
+        self._rounds[context] = now
+        self._retry_due = False
+        if self._waiting:
+            self._unconfirmed.append((context, self._waiting))
+            self._waiting = []
         return context
 
     def give_up(self, context: bytes) -> None:
         """The round failed: its reads wait for the next one."""
-        round_ = self._rounds.pop(context, None)
-        if round_ is not None:
-            self._waiting = round_[1] + self._waiting
+        if self._rounds.pop(context, None) is not None:
+            self._retry_due = True
 
     def confirmed(self, context: bytes, index: int, applied: int) -> None:
         """The read index of a round is known."""
-        round_ = self._rounds.pop(context, None)
-        if round_ is None:
+        began = self._rounds.pop(context, None)
+        if began is None:
+            began = self._overdue.pop(context, None)
+        if began is None:
             return
-        began, waiters = round_
+        waiters: list[ReadIndexWaiter] = []
+        while self._unconfirmed and self._unconfirmed[0][0] <= context:
+            waiters += self._unconfirmed.popleft()[1]
         if index <= applied:
             self._serve(began, waiters)
         else:
@@ -123,23 +137,27 @@ class ReadIndexWaiters:
         self._until_applied = later
 
     def expire(self, now: float) -> bool:
-        """Gives up old rounds, and fails reads that have timed out. Returns whether reads wait for a round."""
-        for context, (began, _) in list(self._rounds.items()):
+        """Retries overdue rounds, and fails reads that have timed out. Returns whether a round should begin."""
+        for context, began in list(self._rounds.items()):
             if now - began >= RETRY_S:
                 self.slow += 1
                 self.give_up(context)
-        self._waiting = [waiter for waiter in self._waiting if not self._finished(waiter, now)]
-        for _, _, waiters in self._until_applied:
+                self._overdue[context] = began
+        self._overdue = {context: began for context, began in self._overdue.items() if now - began < self._timeout_s}
+        for waiters in self._groups():
             waiters[:] = [waiter for waiter in waiters if not self._finished(waiter, now)]
-        return bool(self._waiting)
+        self._unconfirmed = deque([(context, waiters) for context, waiters in self._unconfirmed if waiters])
+        return self.waiting
 
     def stop(self) -> None:
         """Fails all reads, because this node stops."""
-        groups = [self._waiting, *[w for _, w in self._rounds.values()], *[w for _, _, w in self._until_applied]]
-        for waiters in groups:
+        for waiters in self._groups():
             for waiter in waiters:
                 self._fail(waiter, StoppedError())
-        self._waiting, self._rounds, self._until_applied = [], {}, deque()
+        self._waiting, self._unconfirmed, self._until_applied = [], deque(), deque()
+
+    def _groups(self) -> list[list[ReadIndexWaiter]]:
+        return [*[w for _, w in self._unconfirmed], self._waiting, *[w for _, _, w in self._until_applied]]
 
     def _serve(self, began: float, waiters: list[ReadIndexWaiter]) -> None:
         self.fresh_at = max(self.fresh_at, began)

@@ -40,11 +40,13 @@ from raftkv.server.raft.ready import Persist, Ready
 from raftkv.server.replica.applier import Applier
 from raftkv.server.replica.components import ReplicaComponents, ReplicaSettings
 from raftkv.server.replica.disk_maintenance import DiskMaintenance
+from raftkv.server.replica.flow_control import FlowControl, messages_in_flight
 from raftkv.server.replica.known_commands import KnownCommands
 from raftkv.server.replica.leader.conf_change_queue import ConfChangeQueue
 from raftkv.server.replica.leader.forwarded_proposals import drop_invalid_proposals
 from raftkv.server.replica.leader.unapplied_entries import UnappliedEntries
 from raftkv.server.replica.leader_client import LeaderClient
+from raftkv.server.replica.leader_priority import LeaderPriority
 from raftkv.server.replica.leader_tracker import LeaderTracker
 from raftkv.server.replica.membership_notifier import MembershipNotifier
 from raftkv.server.replica.metrics import ReplicaMetrics
@@ -74,7 +76,7 @@ MANY_WATCHERS: Threshold = 100
 class Replica:
     """A member of the cluster."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0915 (one statement for each component)
         self, settings: ReplicaSettings, components: ReplicaComponents, loop: AbstractEventLoop, tasks: TaskGroup
     ) -> None:
         self.settings = settings
@@ -111,6 +113,10 @@ class Replica:
         self.peer_rpc = PeerRpc(settings.node_id, components.clock, first_number, wake=self.wake)
         """RPC between nodes."""
         self.known_commands = KnownCommands(components.machine, self.peer_rpc)
+        self.flow_control = FlowControl(components.raft, tick_s=settings.tick_s)
+        self.priority = LeaderPriority(
+            components.raft, self.peer_rpc, components.clock, node_id=settings.node_id, priority=settings.leader_priority
+        )
         self._leader_client = LeaderClient(self.peer_rpc, components.clock, lambda: self.leader, timeout_s=settings.timeout_s)
         self.unapplied = UnappliedEntries(components.raft, components.machine)
         """For decisions of the leader."""
@@ -549,7 +555,7 @@ class Replica:
                 self._conf_changes.step()
             self._begin_read()
             if self._raft.has_ready():
-                self._handle(self._raft.ready())
+                self._handle(self._ready())
             self._apply()
             if self._leadership.moved():
                 self._leader_client.leader_changed()
@@ -596,6 +602,13 @@ class Replica:
             self._raft.read_index(context)
         except ReadDroppedError:
             self._reads.give_up(context)
+
+    def _ready(self) -> Ready:
+        now = self._clock.now()
+        self.flow_control.resize_windows(now)
+        ready = self._raft.ready()
+        self.flow_control.sent(now)
+        return ready
 
     def _handle(self, ready: Ready) -> None:
         if ready.messages:
@@ -745,6 +758,7 @@ class Replica:
             )
         self._raft.tick()
         self.metrics.proposals_failed += self._proposals.expire(now)
+        self._reads.wanted_rounds = messages_in_flight(self.flow_control.quorum_latency_s)
         self._reads.expire(now)
         self._work.applier.views.expire(now)
         self.peer_rpc.expire()

@@ -34,7 +34,7 @@ from raftkv.server.state.mvcc.checks import (
 )
 
 ROUND_TIMEOUT_S = 1.0
-"""How long a read of bounded staleness waits for a ReadIndex round, which takes a few network round trips."""
+"""How long a read of bounded staleness waits for a ReadIndex round, beyond the measured latency."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -218,7 +218,7 @@ class KVService:
 
         reply = replica.read_bounded(work, staleness, rows)
         if not reply.done():
-            loop.call_later(ROUND_TIMEOUT_S, give_up)
+            loop.call_later(ROUND_TIMEOUT_S + 2 * replica.flow_control.quorum_latency_s, give_up)
         return reply
 
     def filled(self, response: Any, revision: int) -> Any:

@@ -99,10 +99,12 @@ class MaintenanceService:
         if not replica.is_leader:
             raise NotLeaderError
         if target == replica.settings.node_id:
+            replica.priority.suspend()
             return rpc.MoveLeaderResponse()
         member = replica.members.get(target)
         if member is None or member.isLearner:
             raise BadTransfereeError
+        replica.priority.suspend()
         try:
             async with timeout(replica.settings.timeout_s):
                 await replica.transfer_leadership(target)

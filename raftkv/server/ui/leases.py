@@ -63,7 +63,7 @@ class LeasesView:
         replies = [
             self._replica.call_leader(PeerMethod.LEASE_TIME_TO_LIVE, pack_question(lease_id, keys=False)) for lease_id in ids
         ]
-        await settle(replies, RESPONSE_TIMEOUT_S)
+        await settle(replies, RESPONSE_TIMEOUT_S + 2 * self._replica.flow_control.quorum_latency_s)
         return {
             lease_id: LeaseTimeToLiveResponse.FromString(reply.result()).TTL
             for lease_id, reply in zip(ids, replies, strict=True)

@@ -154,6 +154,20 @@ def test_learner_gets_the_log_and_counts_for_no_quorum() -> None:
     assert cluster[1].commit == 2
 
 
+def test_learner_reports_no_leader_only_while_it_is_partitioned() -> None:
+    cluster = RaftCluster([1, 2], learners=[3])
+    cluster.elect(1)
+    for _ in range(30):
+        cluster.pass_time(1)
+        assert cluster[3].leader == 1
+    cluster.cut([1, 2], [3])
+    cluster.pass_time(20)
+    assert cluster[3].leader == 0
+    cluster.heal()
+    cluster.pass_time(2)
+    assert (cluster[3].leader, cluster[3].term) == (1, 1)
+
+
 def test_learner_becomes_a_voter() -> None:
     """Thesis 4.2.1."""
     cluster = RaftCluster([1, 2], learners=[3])

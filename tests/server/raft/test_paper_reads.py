@@ -4,6 +4,7 @@ import pytest
 
 from raftkv.errors import ReadDroppedError
 from raftkv.server.raft import RaftRole
+from raftkv.server.raft.follower import READ_ELECTION_TIMEOUTS
 from raftkv.server.raft.messages import Append, Heartbeat, HeartbeatReply, ReadIndex, ReadIndexReply, VoteReply
 from raftkv_chaos.rigs.raft_cluster import RaftCluster
 from tests.server.raft.test_paper_elections import run, sent
@@ -216,7 +217,7 @@ def test_forwarded_read_without_a_response_is_dropped() -> None:
     cluster.read(2, b"r")
     run(cluster, 2)
     cluster.network.clear()
-    cluster.pass_time(ELECTION_TICKS)
+    cluster.pass_time(READ_ELECTION_TIMEOUTS * ELECTION_TICKS)
     assert cluster.dropped_reads == [b"r"]
 
 

@@ -54,16 +54,27 @@ async def test_contexts_are_never_used_twice() -> None:
     assert len(contexts) == 10
 
 
-async def test_an_answer_to_a_round_that_was_given_up_serves_nobody() -> None:
+async def test_a_late_response_serves_only_the_reads_from_before_its_round() -> None:
     reads = rounds()
-    reader = Reader(reads, 0.0)
+    early = Reader(reads, 0.0)
     old = reads.begin(0.0)
+    late = Reader(reads, 0.1)
     assert reads.expire(RETRY_S)
     new = reads.begin(RETRY_S)
     reads.confirmed(old, 1, applied=1)
-    assert not reader.served
+    assert (early.served, late.served, reads.fresh_at) == (True, False, 0.0)
     reads.confirmed(new, 2, applied=2)
+    assert late.served
+
+
+async def test_the_retry_of_a_lost_round_serves_its_reads() -> None:
+    reads = rounds()
+    reader = Reader(reads, 0.0)
+    reads.begin(0.0)
+    assert reads.expire(RETRY_S)
+    reads.confirmed(reads.begin(RETRY_S), 1, applied=1)
     assert reader.served
+    assert not reads.expire(2 * RETRY_S)
 
 
 async def test_rounds_under_way_are_bounded() -> None:

@@ -35,7 +35,7 @@ class ReadIndexes:
     def check(self, node: NodeInstance, committed: int) -> None:
         """Called after each step of a node, with the last index that was committed before it."""
         waiters = node.replica.read_index_waiters
-        for context, (began, _) in waiters._rounds.items():
+        for context, began in waiters._rounds.items():
             self._by_context.setdefault(context, committed)
             if began > waiters.fresh_at:  # two rounds may begin at one reading of the clock
                 self._by_start.setdefault((node, began), committed)

@@ -88,7 +88,7 @@ class ConfChangeQueue:
         self._timeout_s = settings.timeout_s
         self._health_s = HEALTH_TICKS * settings.tick_s
         self._waiting: deque[_Waiting] = deque()
-        self._pending_voters = PendingVoters(components.machine, round_s=self._health_s)
+        self._pending_voters = PendingVoters(components.machine, round_s=max(self._health_s, settings.election_timeout_s))
         self._last_index = 0
         """The last entry with a change that this leader appended."""
 
