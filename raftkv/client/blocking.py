@@ -32,6 +32,7 @@ from raftkv.client.transport.dispatcher import (
 from raftkv.client.transport.endpoint import ServerAddress
 from raftkv.client.transport.method import UPDATE, Method, Repeat, Response
 from raftkv.client.transport.options import Transport
+from raftkv.client.transport.reconnecting_stream import NEEDS_LEADER
 from raftkv.client.transport.retry import FailedAttempts
 from raftkv.clock import SystemClock
 from raftkv.errors import Code, ConnectionBrokenError, LostError, RaftKVError, RequestError
@@ -78,6 +79,8 @@ else:
 Result = TypeVar("Result")
 
 CLOCK = SystemClock()
+CONNECT_SHARE = 0.25
+"""Of a call's timeout, for the TCP connect and again for TLS. The dispatcher needs the rest if they fail."""
 MAX_IDLE = 16
 """Connections that are kept for the next calls. Each thread needs one while it calls."""
 
@@ -109,15 +112,18 @@ class DirectClient(Client):
         loop_thread().check_allowed()
         seconds = self._timeout if timeout is None else timeout
         body = request.SerializeToString()
-        connection = self._take(dispatcher) if len(body) <= MAX_REQUEST_BYTES else None
+        began = CLOCK.now()
+        connection = self._take(dispatcher, seconds) if len(body) <= MAX_REQUEST_BYTES else None
         if connection is None:
-            return run_on_loop(dispatcher.call(method, request, timeout=seconds, metadata=metadata))
+            left = seconds - round(CLOCK.now() - began, 1)  # errors show it
+            return run_on_loop(dispatcher.call(method, request, timeout=left, metadata=metadata))
         if method.path == UPDATE.path:
             metadata = (*metadata, (ACKNOWLEDGED_HEADER, b"%d" % connection.writes))
         if method.repeat is Repeat.BY_ID:
             metadata = (*metadata, (REQUEST_ID_HEADER, connection.next_request_id()))
-        began = CLOCK.now()
         attempt = UnaryCall(method.path, body, (*metadata, *connection.identity), None if seconds == float("inf") else seconds)
+        if dispatcher.seeks_leader(method, request, metadata):
+            attempt.metadata += NEEDS_LEADER
         outcome = self._attempt(connection, attempt, dispatcher, FailedAttempts(method.repeat, seconds), began + seconds)
         if isinstance(outcome, bytes):
             try:
@@ -158,7 +164,7 @@ class DirectClient(Client):
             self._idle.append(connection)
         return result.body if result.code == Code.OK else error_of(result)
 
-    def _take(self, dispatcher: CallDispatcher) -> "DirectConnection | None":
+    def _take(self, dispatcher: CallDispatcher, timeout: float) -> "DirectConnection | None":
         """A connection to the current endpoint; None: the dispatcher has to make this call."""
         target = dispatcher.direct_target()
         if target is None or self._dial_options.grpcio is not None:
@@ -173,11 +179,15 @@ class DirectClient(Client):
                 connection.identity = identity
                 return connection
             connection.close()
-        return self._open(endpoint, identity)
+        peer = dispatcher.peer_of(endpoint)
+        return None if peer is None else self._open(endpoint, peer, identity, timeout)
 
-    def _open(self, endpoint: ServerAddress, identity: Metadata) -> "DirectConnection | None":
+    def _open(
+        self, endpoint: ServerAddress, peer: tuple[int, Any], identity: Metadata, timeout: float
+    ) -> "DirectConnection | None":
+        options = self._dial_options._replace(timeout=min(self._dial_options.timeout, CONNECT_SHARE * max(timeout, 0.0)))
         try:
-            connection = DirectConnection(endpoint, self._dial_options)
+            connection = DirectConnection(endpoint, peer, options)
         except OSError:
             return None
         connection.identity = identity

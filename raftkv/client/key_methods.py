@@ -26,6 +26,7 @@ from raftkv.client.transport.method import (
     RANGE,
     RANGE_STREAM_PATH,
     READ_TXN,
+    STALENESS_HEADER,
     TXN,
     UPDATE,
 )
@@ -33,8 +34,6 @@ from raftkv.errors import ArgumentError, ClientClosedError, PermissionDeniedErro
 from raftkv.pb import kv, rpc
 from raftkv.pb.update import Change, UpdateRequest, UpdateResponse
 from raftkv.recipes.arguments import LeaseId, lease_id, whole
-
-STALENESS_HEADER = b"raftkv-max-staleness-ms"
 
 
 class KeyMethods(ClientPart):

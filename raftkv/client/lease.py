@@ -314,7 +314,9 @@ class HeldLease:
 # --- the client's methods
 
 ATTEMPT_TIMEOUT_S = 2.0
-"""Seconds to wait for the response to a single keepalive before another endpoint is tried."""
+"""Seconds to wait for the response to a single keepalive before another endpoint is tried. It doubles each time, because all may
+be slow.
+"""
 
 
 class LeaseMethods(ClientPart):
@@ -435,6 +437,7 @@ class _Renewal:
         self._dispatcher = dispatcher
         self._body = rpc.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
         self.failure: RaftKVError | None = None
+        self._timeout_s = ATTEMPT_TIMEOUT_S
 
     async def run(self) -> rpc.LeaseKeepAliveResponse:
         """Returns the response. Raises errors that a retry cannot fix."""
@@ -456,7 +459,7 @@ class _Renewal:
 
     async def _attempt(self, stream: StreamCall, endpoint: ServerAddress) -> rpc.LeaseKeepAliveResponse:
         try:
-            async with asyncio.timeout(ATTEMPT_TIMEOUT_S):
+            async with asyncio.timeout(self._timeout_s):
                 await stream.send(self._body)
                 stream.end()
                 message = await stream.receive()
@@ -465,7 +468,9 @@ class _Renewal:
             raise
         except TimeoutError:
             self._dispatcher.switch_from(endpoint)
-            raise ConnectionBrokenError(str(endpoint), f"no response within {ATTEMPT_TIMEOUT_S:g} s", sent=True) from None
+            reason = f"no response within {self._timeout_s:g} s"
+            self._timeout_s *= 2
+            raise ConnectionBrokenError(str(endpoint), reason, sent=True) from None
         finally:
             stream.cancel()
         if message is not None:

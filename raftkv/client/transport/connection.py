@@ -23,7 +23,7 @@ from typing import cast
 from raftkv.client.transport import framing
 from raftkv.client.transport.channel import CallResult, Metadata, UnaryCall
 from raftkv.client.transport.credentials import reason_of
-from raftkv.client.transport.endpoint import ServerAddress
+from raftkv.client.transport.endpoint import ServerAddress, peer_of
 from raftkv.client.transport.exchange import Exchange, Headers, StreamExchange, UnaryExchange, fail
 from raftkv.client.transport.framing import (
     ACK,
@@ -35,8 +35,10 @@ from raftkv.client.transport.framing import (
     frame,
     window_update,
 )
+from raftkv.client.transport.lease_keepalive import DISCONNECT_GRACE_HEADER
 from raftkv.client.transport.ping import ConnectionOptions, Http2Ping, PingAction
 from raftkv.errors import ConnectionBrokenError, RequestError
+from raftkv.tcp_keepalive import disable_keepalive
 
 __all__ = ["Connection", "ConnectionOptions"]
 
@@ -73,6 +75,7 @@ class Connection(asyncio.Protocol):
     ) -> None:
         self.loop = loop
         self.raw_socket = raw_socket
+        self.peer = peer_of(raw_socket)
         self.opened: asyncio.Future[None] = loop.create_future()
         """Done when the server has sent its SETTINGS; fails with the reason if it does not."""
         self.closed: asyncio.Future[None] = loop.create_future()
@@ -124,6 +127,8 @@ class Connection(asyncio.Protocol):
         """As `Channel.stream`."""
         while self._free_streams() <= 0:
             await self._wait_for_slot()
+        if DISCONNECT_GRACE_HEADER in dict(metadata):
+            disable_keepalive(self.raw_socket)
         exchange = StreamExchange(self, self.loop, self._options.max_message_bytes)
         self._start(exchange, path, metadata, None)
         return exchange

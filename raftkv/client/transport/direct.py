@@ -14,7 +14,7 @@ import socket
 import ssl
 from collections import deque
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from raftkv.client import forked
 from raftkv.client.transport.channel import CallResult, Metadata, UnaryCall
@@ -49,6 +49,7 @@ from raftkv.client.transport.framing import (
 from raftkv.client.transport.http2 import DialOptions
 from raftkv.client.transport.retry import CLIENT_ID_BYTES
 from raftkv.errors import ConnectionBrokenError, RequestError
+from raftkv.tcp_keepalive import enable_keepalive
 from raftkv.wire import MessageReader, frame_message
 
 CREDIT_BYTES: Final = 64 * 1024 * 1024
@@ -59,8 +60,8 @@ READ_BYTES: Final = 64 * 1024
 class DirectConnection:
     """A connection for one call at a time, used by one thread at a time."""
 
-    def __init__(self, endpoint: ServerAddress, options: DialOptions) -> None:
-        """Connects. Raises OSError; the dispatcher's own attempt then reports a better reason."""
+    def __init__(self, endpoint: ServerAddress, peer: tuple[int, Any], options: DialOptions) -> None:
+        """Connects to a socket address, without DNS. Raises OSError; the dispatcher's own attempt then reports a better reason."""
         self.endpoint = endpoint
         self.generation = forked.generation()
         self._limits = options.connection
@@ -75,7 +76,7 @@ class DirectConnection:
         self._reader = FrameReader()
         self._frames: deque[Frame] = deque()
         self._usable = True
-        self._socket = _connect(endpoint, options)
+        self._socket = _connect(endpoint, peer, options)
         forked.register_blocking(self._socket)
         self._socket.sendall(preface(stream_window=MAX_WINDOW, connection_window=MAX_WINDOW))
 
@@ -222,14 +223,16 @@ class DirectConnection:
         return ConnectionBrokenError(str(self.endpoint), reason, sent=sent)
 
 
-def _connect(endpoint: ServerAddress, options: DialOptions) -> socket.socket:
-    connected = socket.create_connection((endpoint.address or endpoint.host, endpoint.port), options.timeout)
-    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    tls = options.context(endpoint)
-    if tls is None:
-        return connected
+def _connect(endpoint: ServerAddress, peer: tuple[int, Any], options: DialOptions) -> socket.socket:
+    family, address = peer
+    connected = socket.socket(family, socket.SOCK_STREAM)
     try:
-        return tls.wrap_socket(connected, server_hostname=options.server_name or endpoint.host)
+        connected.settimeout(options.timeout)
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        enable_keepalive(connected)
+        connected.connect(address)
+        tls = options.context(endpoint)
+        return connected if tls is None else tls.wrap_socket(connected, server_hostname=options.server_name or endpoint.host)
     except BaseException:
         connected.close()
         raise

@@ -3,6 +3,9 @@
 Calls use one endpoint as long as it responds. After a failure the dispatcher switches to the next (`resolver`). `retry` decides which calls
 are retried, and explains why that is safe.
 
+A member that is partitioned from the others still responds, but holds calls until it has a leader. So a call that needs a quorum carries
+`hasleader` at its first visit to each endpoint, and moves on at once if that is rejected. At the second visit it waits.
+
 The metadata `raftkv-version` in a response shows that the server is raftkv. If there has been no response yet when a write is in
 doubt, the dispatcher makes a read first. All endpoints of a client belong to one cluster, so one response is enough.
 """
@@ -12,9 +15,10 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
+from functools import partial
 from math import isinf
 from random import Random
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError, Message
 
@@ -23,9 +27,11 @@ from raftkv.client.transport.channel import CallResult, Channel, Metadata, Strea
 from raftkv.client.transport.connection_status import ConnectionTracker
 from raftkv.client.transport.credentials import MAX_RENEWALS, TOKEN_ERRORS, AuthenticatedStream, Credentials
 from raftkv.client.transport.endpoint import ServerAddress
+from raftkv.client.transport.http2 import Http2Channel
 from raftkv.client.transport.lease_keepalive import KeepaliveStream
-from raftkv.client.transport.method import AUTHENTICATE, STATUS, UPDATE, Method, Repeat, Response
-from raftkv.client.transport.reconnecting_stream import BackgroundTasks, StreamContext
+from raftkv.client.transport.method import AUTHENTICATE, STATUS, UPDATE, Method, Repeat, Response, needs_quorum
+from raftkv.client.transport.nearest import find_nearer
+from raftkv.client.transport.reconnecting_stream import NEEDS_LEADER, BackgroundTasks, StreamContext
 from raftkv.client.transport.resolver import Endpoints, Resolve
 from raftkv.client.transport.retry import (
     MAX_OVERLOAD_BACKOFF_S,
@@ -45,6 +51,7 @@ from raftkv.errors import (
     ConnectError,
     ConnectionBrokenError,
     InheritedError,
+    NoLeaderError,
     RaftKVError,
     RequestError,
     TooManyRequestsError,
@@ -96,6 +103,12 @@ class _PendingCall:
     renewals: int = 0
     queued: bool = False
     """It waits for earlier writes of this client."""
+    seeks_leader: bool = False
+    leaderless: tuple[ServerAddress, ...] = ()
+    """The endpoints that have rejected it because they have no leader."""
+
+    def requires_leader_at(self, endpoint: ServerAddress) -> bool:
+        return self.seeks_leader and endpoint not in self.leaderless
 
     def would_never_end(self, failure: RaftKVError) -> bool:
         """Whether only a new role of the chosen member could end its retries."""
@@ -139,6 +152,7 @@ class CallDispatcher:
         self.waits_for_ready = wait_for_ready
         self._closed = False
         self._keepalives_closed = False
+        self._compared_distances = False
         self.loop_ends = False
         """Whether the event loop is about to close, so that the leases are being revoked."""
         self._loop_end: AsyncGenerator[None, None] | None = None
@@ -221,6 +235,7 @@ class CallDispatcher:
         channel = None if endpoint is None else self._channel(endpoint)
         failures = FailedAttempts(method.repeat, timeout if first is None else first.timeout)
         call = _PendingCall(method.path, method.repeat, request.SerializeToString(), metadata, deadline, channel, failures)
+        call.seeks_leader = endpoint is None and self.seeks_leader(method, request, metadata)
         try:
             async with asyncio.timeout_at(None if isinf(deadline) else deadline):
                 if first is not None:
@@ -240,6 +255,15 @@ class CallDispatcher:
         except DecodeError as error:
             invalid = RequestError(f"the response is not a valid {method.response.__name__}: {error}", code=Code.INTERNAL)
             raise failures.rejected(invalid) from error
+
+    def seeks_leader(self, method: Method[Response], request: Message, metadata: Metadata) -> bool:
+        """Whether a call should leave an endpoint that has no leader. Any thread may call this."""
+        return len(self._endpoints.all) > 1 and needs_quorum(method.path, request, metadata)
+
+    def peer_of(self, endpoint: ServerAddress) -> tuple[int, Any] | None:
+        """See `Http2Channel.peer`. Any thread may call this."""
+        channel = self._channels.get(endpoint)
+        return channel.peer if isinstance(channel, Http2Channel) else None
 
     def direct_target(self) -> tuple[ServerAddress, Metadata] | None:
         """The endpoint and authentication metadata for a call that a thread makes itself; None: the dispatcher must make the
@@ -370,6 +394,8 @@ class CallDispatcher:
             except RequestError as failure:
                 return failure
             metadata = (*metadata, *call.identity)
+        if call.requires_leader_at(channel.endpoint):
+            metadata = (*metadata, *NEEDS_LEADER)
         attempt = UnaryCall(call.path, call.body, metadata, call.deadline - self.loop.time())
         attempt.only_here = call.channel is not None
         if isinf(call.deadline):
@@ -395,6 +421,11 @@ class CallDispatcher:
                 if call.renewals > 1:
                     await asyncio.sleep(backoff(call.renewals, self.rng))
                 return
+        if isinstance(failure, NoLeaderError) and call.requires_leader_at(channel.endpoint):
+            call.leaderless += (channel.endpoint,)
+            call.failures.add(failure, in_doubt=False)
+            self._endpoints.leave(channel.endpoint)  # an election is no failure of the connection
+            return
         decision = retry_decision(failure, call.repeat)
         if decision is RetryDecision.FINAL or call.would_never_end(failure):
             rejection = call.failures.rejected(failure)
@@ -414,6 +445,7 @@ class CallDispatcher:
         request = rpc.AuthenticateRequest(name=credentials.user, password=credentials.password)
         failures = FailedAttempts(AUTHENTICATE.repeat, deadline - self.loop.time())
         call = _PendingCall(AUTHENTICATE.path, AUTHENTICATE.repeat, request.SerializeToString(), (), deadline, None, failures)
+        call.seeks_leader = self.seeks_leader(AUTHENTICATE, request, ())
         try:
             async with asyncio.timeout_at(None if isinf(deadline) else deadline):
                 result = await self._attempts(call)
@@ -460,8 +492,22 @@ class CallDispatcher:
         channel = self._channels.get(endpoint)
         if channel is None:
             channel = self._channels[endpoint] = self._open_channel(endpoint)
+            if isinstance(channel, Http2Channel):
+                channel.on_far = partial(self._compare_distances, endpoint)
             self._close_former_addresses()
         return channel
+
+    def _compare_distances(self, far: ServerAddress) -> None:
+        """Looks once for a nearer endpoint, among those that have not been tried. Pending calls and streams stay where they are."""
+        untried = [endpoint for endpoint in self._endpoints.all if endpoint not in self._channels]
+        if untried and far == self._endpoints.current and not self._compared_distances:
+            self._compared_distances = True
+            self.background.start(self._prefer_nearer(far, untried), f"find a nearer endpoint than {far}")
+
+    async def _prefer_nearer(self, far: ServerAddress, others: Sequence[ServerAddress]) -> None:
+        nearer = await find_nearer(far, others, self.rng)
+        if nearer is not None:
+            self._endpoints.prefer(nearer, over=far)
 
     def _close_former_addresses(self) -> None:
         """Closes the channels of addresses that their name no longer has, except the newest, which may still carry streams."""

@@ -207,6 +207,14 @@ def address_family(host: str) -> socket.AddressFamily | None:
     return family
 
 
+def peer_of(connection: socket.socket) -> tuple[int, Any] | None:
+    """The address family and the socket address of the other end; None if the socket is not connected."""
+    try:
+        return connection.family, connection.getpeername()
+    except OSError:
+        return None
+
+
 def _is_ipv6(text: str) -> bool:
     return address_family(text) is socket.AF_INET6
 

@@ -28,13 +28,16 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
+from raftkv import dns
 from raftkv.client import forked
 from raftkv.client.transport.channel import CallResult, Metadata, StreamCall, UnaryCall
 from raftkv.client.transport.credentials import TLSConfig, reason_of
-from raftkv.client.transport.endpoint import DEFAULT_PORT, ServerAddress, address_family
+from raftkv.client.transport.endpoint import DEFAULT_PORT, ServerAddress, address_family, peer_of
 from raftkv.client.transport.options import DialOptions
-from raftkv.client.transport.resolver import Addresses, servers_of
+from raftkv.client.transport.resolver import servers_of
+from raftkv.dns import Addresses
 from raftkv.errors import ConnectionBrokenError
+from raftkv.tcp_keepalive import enable_keepalive
 
 if TYPE_CHECKING:
     from raftkv.client.transport.connection import Connection
@@ -47,6 +50,8 @@ T = TypeVar("T")
 TLS_SHUTDOWN_S = 0.5
 HEAD_START_S = 0.25
 """How long an attempt runs before the next one starts in parallel (RFC 8305, section 5)."""
+FAR_S = 0.015
+"""A TCP connect within a data center takes less."""
 
 NOT_TLS = {"WRONG_VERSION_NUMBER", "UNKNOWN_PROTOCOL", "PACKET_LENGTH_TOO_LONG", "HTTP_REQUEST", "RECORD_LAYER_FAILURE"}
 """OpenSSL's reasons for a response that is not TLS."""
@@ -59,16 +64,15 @@ async def dial(endpoint: ServerAddress, options: DialOptions) -> "AnyConnection"
     try:
         async with asyncio.timeout(options.timeout):
             if grpcio is not None:
-                connection: GrpcioConnection = await grpcio.dial(endpoint, options)
-                return connection
-            addresses = await _addresses(endpoint)
+                return await _dial_grpcio(grpcio.dial, endpoint, options)
+            addresses = await addresses_of(endpoint)
             if len(servers := servers_of(endpoint, addresses)) == 1:
                 return await _dial_server(endpoint, options, addresses)
             # The kernel of a stopped server accepts connections, so the race includes the server's first frame.
             attempts = [partial(_dial_server, server, options) for server in servers]
             return await race(attempts, HEAD_START_S, lambda slower: slower.abort("another address was faster"))
     except TimeoutError:
-        raise _broken(endpoint, f"no connection within {options.timeout:g} s") from None
+        raise _broken(endpoint, _timeout_reason(endpoint, options.timeout)) from None
     except UnicodeError as error:  # a label of a name in another script is too long
         raise _broken(endpoint, "the name is invalid") from error
     except socket.gaierror as error:
@@ -77,9 +81,31 @@ async def dial(endpoint: ServerAddress, options: DialOptions) -> "AnyConnection"
         raise _broken(endpoint, _reason(error)) from error
 
 
+def _timeout_reason(endpoint: ServerAddress, timeout_s: float) -> str:
+    reason = f"no connection within {timeout_s:g} s"
+    if not endpoint.address and dns.is_unresolved(endpoint.host, endpoint.port):
+        return f"{reason}: the DNS lookup has not finished"
+    return reason
+
+
+async def _dial_grpcio(
+    connect: "Callable[..., Coroutine[Any, Any, GrpcioConnection]]", endpoint: ServerAddress, options: DialOptions
+) -> "GrpcioConnection":
+    """Grpcio's own lookup ends with the attempt. So if DNS is slow, it gets the addresses that `resolve` has found."""
+    addresses = () if endpoint.address else dns.last_slow_result(endpoint.host, endpoint.port)
+    if not addresses:
+        return await connect(endpoint, options)
+
+    def discard(slower: "GrpcioConnection") -> None:
+        start_task(slower.close(), f"close {endpoint}")
+
+    attempts = [partial(connect, replace(endpoint, address=dns.host_of(*each)), options) for each in addresses]
+    return await race(attempts, HEAD_START_S, discard)
+
+
 async def _dial_server(endpoint: ServerAddress, options: DialOptions, addresses: Addresses = ()) -> "Connection":
     """Raises OSError if there is no TCP connection, and ConnectionBrokenError after that."""
-    raw_socket = await _connect_socket(endpoint, addresses)
+    raw_socket = await connect_socket(endpoint, addresses, options.on_far)
     try:
         return await _open(endpoint, raw_socket, options)
     except (OSError, ConnectionBrokenError) as error:
@@ -92,7 +118,7 @@ async def resolve(options: DialOptions, endpoint: ServerAddress) -> list[ServerA
     _connection_class()
     if options.grpcio is not None and options.grpcio.uses_proxy(endpoint.host):
         return [endpoint]
-    return servers_of(endpoint, await _addresses(endpoint))
+    return servers_of(endpoint, await addresses_of(endpoint))
 
 
 def _connection_class() -> "type[Connection]":
@@ -132,38 +158,48 @@ def _discard(ended: asyncio.Task[T], discard: Callable[[T], None]) -> None:
         discard(ended.result())
 
 
-async def _connect_socket(endpoint: ServerAddress, addresses: Addresses = ()) -> socket.socket:
+async def connect_socket(
+    endpoint: ServerAddress, addresses: Addresses = (), on_far: Callable[[], None] | None = None
+) -> socket.socket:
     """Returns a socket that is connected to the first reachable of `addresses`; without them, of those of the endpoint.
 
     The socket is created here and not by asyncio, because a forked child must be able to close it (`forked`).
     """
-    loop = asyncio.get_running_loop()
-    addresses = addresses or await _addresses(endpoint)
+    addresses = addresses or await addresses_of(endpoint)
     if len(addresses) == 1:
-        return await _connect_address(*addresses[0], loop)
-    return await race([partial(_connect_address, *address, loop) for address in addresses], HEAD_START_S, socket.socket.close)
+        return await _connect_address(*addresses[0], on_far)
+    return await race([partial(_connect_address, *address, on_far) for address in addresses], HEAD_START_S, socket.socket.close)
 
 
-async def _connect_address(family: int, address: Any, loop: asyncio.AbstractEventLoop) -> socket.socket:
+async def _connect_address(family: int, address: Any, on_far: Callable[[], None] | None) -> socket.socket:
+    loop = asyncio.get_running_loop()
     raw_socket = socket.socket(family, socket.SOCK_STREAM)
+
+    def check_distance() -> None:
+        if on_far is not None and peer_of(raw_socket) is None:  # otherwise only the event loop is late
+            on_far()
+
+    timer = loop.call_later(FAR_S, check_distance)
     try:
         raw_socket.setblocking(False)
         raw_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        enable_keepalive(raw_socket)
         await loop.sock_connect(raw_socket, address)
     except BaseException:
         raw_socket.close()
         raise
+    finally:
+        timer.cancel()
     return raw_socket
 
 
-async def _addresses(endpoint: ServerAddress) -> Addresses:
+async def addresses_of(endpoint: ServerAddress) -> Addresses:
     """The addresses of an endpoint, at least one. An IP address needs no resolver, which would run in a thread."""
     host = endpoint.address or endpoint.host
     family = address_family(host)
     if family is not None:
         return [(family, (host, endpoint.port))]
-    found = await asyncio.get_running_loop().getaddrinfo(host, endpoint.port, type=socket.SOCK_STREAM)
-    return [(family, sockaddr) for family, _, _, _, sockaddr in found]
+    return await dns.look_up(host, endpoint.port)
 
 
 async def _open(endpoint: ServerAddress, raw_socket: socket.socket, options: DialOptions) -> "Connection":
@@ -255,7 +291,7 @@ async def _uses_plain_text(endpoint: ServerAddress, options: DialOptions) -> boo
     """Whether a gRPC server without TLS listens there; None: it cannot be reached any more."""
     plain = replace(endpoint, tls=False)
     try:
-        raw_socket = await _connect_socket(plain)
+        raw_socket = await connect_socket(plain)
     except OSError:
         return None
     try:
@@ -273,7 +309,7 @@ async def _uses_tls(endpoint: ServerAddress) -> bool | None:
     """
     context = _unverifying_context()
     try:
-        raw_socket = await _connect_socket(endpoint)
+        raw_socket = await connect_socket(endpoint)
         transport, _ = await asyncio.get_running_loop().create_connection(
             asyncio.Protocol, sock=raw_socket, ssl=context, server_hostname=endpoint.host
         )
@@ -312,10 +348,18 @@ class Http2Channel:
         self._search: asyncio.Task[ServerAddress | None] | None = None
         """While dialling: the search for a faster endpoint."""
         self._closed = False
+        self.on_far: Callable[[], None] | None = None
+        """See DialOptions."""
 
     @property
     def endpoint(self) -> ServerAddress:
         return self._endpoint
+
+    @property
+    def peer(self) -> tuple[int, Any] | None:
+        """The address family and socket address of the open built-in connection, if there is one. Any thread may read it."""
+        connection = self._connection
+        return connection.peer if isinstance(connection, _connection_class()) and connection.usable else None
 
     def close_if_idle(self) -> None:
         """Closes a built-in connection that carries no call. The next call opens another one."""
@@ -350,7 +394,7 @@ class Http2Channel:
         if self._closed:
             raise _broken(self._endpoint, "the client is closed")
         if self._dialling is None or self._dialling.done():
-            self._dialling = _start(self._dial(), f"dial {self._endpoint}")
+            self._dialling = start_task(self._dial(), f"dial {self._endpoint}")
             self._search = None
         dialling = self._dialling
         if self._endpoint.others and not only_here:
@@ -365,7 +409,7 @@ class Http2Channel:
     async def _dial(self) -> "AnyConnection":
         for replaced in [connection for connection in self._alive if connection.needs_close]:
             await replaced.close()
-        connection = await dial(self._endpoint, self._options)
+        connection = await dial(self._endpoint, self._options._replace(on_far=self.on_far))
         self._alive[connection] = None
         connection.closed.add_done_callback(lambda _: self._alive.pop(connection))
         self._connection = connection
@@ -374,7 +418,7 @@ class Http2Channel:
     async def _wait_for_faster(self, dialling: "asyncio.Task[AnyConnection]") -> None:
         """Returns when the attempt has ended, or if no other endpoint is reachable. Raises ConnectionBrokenError if one is."""
         if self._search is None or self._search.done():
-            self._search = _start(self._find_faster(dialling), f"compare with {self._endpoint}")
+            self._search = start_task(self._find_faster(dialling), f"compare with {self._endpoint}")
         search = self._search
         await asyncio.wait({search})
         if not dialling.done() and not search.cancelled() and (faster := search.result()) is not None:
@@ -385,7 +429,7 @@ class Http2Channel:
         await asyncio.wait({dialling}, timeout=HEAD_START_S)
         if dialling.done():
             return None
-        searching = _start(self._first_reachable(), f"other endpoints than {self._endpoint}")
+        searching = start_task(self._first_reachable(), f"other endpoints than {self._endpoint}")
         try:
             await asyncio.wait({dialling, searching}, return_when=asyncio.FIRST_COMPLETED)
             return searching.result() if searching.done() else None
@@ -405,7 +449,7 @@ class Http2Channel:
             return None
 
 
-def _start(work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
+def start_task(work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
     """Starts a task that several callers wait for.
 
     Its exception is marked as retrieved, because all callers may have been cancelled.

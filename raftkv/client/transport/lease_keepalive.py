@@ -75,13 +75,14 @@ class KeepaliveStream:
         if self._grace_s is not None and self.renew(lease_id):
             self._binding.add(lease_id)
 
-    def reconnect_if_silent(self, timeout_s: float) -> None:
-        """Switches to another server if this one has not responded for that time, or for twice as long after another was left.
+    def reconnect_if_silent(self, timeout_s: float, *, was_slow: bool = False) -> None:
+        """Switches to another server if this one has not responded for that time, or for twice as long after another was left or
+        the last response `was_slow`.
 
         A response for any lease proves that the server works. Each switch loses the pending responses of all leases, and the new
         stream begins with a keepalive for each of them. So frequent switches would overload servers that are only slow.
         """
-        if self._loop.time() - self._received_at >= timeout_s * (1 + self._left_silent_server):
+        if self._loop.time() - self._received_at >= timeout_s * (2 if self._left_silent_server or was_slow else 1):
             self._left_silent_server = True
             self._stream.abandon()
 
@@ -145,6 +146,8 @@ class LeaseRenewer:
         self._keepalives = keepalives
         self._loop = loop
         self._on_stream = False
+        self._sent_at = 0.0
+        self._was_slow = False
         self._response: asyncio.Future[int] | None = None
         self._expiry = loop.call_later(ttl, self.drop)
         self.dropped = False
@@ -179,10 +182,12 @@ class LeaseRenewer:
         response = self._response = self._loop.create_future()
         try:
             self._use_stream()
+            self._sent_at = self._loop.time()
             self._keepalives.renew(self.id)
             timeout_s = response_timeout_s(self._ttl)
             while not (await asyncio.wait([response], timeout=timeout_s))[0]:
-                self._keepalives.reconnect_if_silent(timeout_s)
+                self._keepalives.reconnect_if_silent(timeout_s, was_slow=self._was_slow)
+            self._was_slow = self._loop.time() - self._sent_at > timeout_s
             return int(response.result())
         finally:
             self._response = None
@@ -207,6 +212,7 @@ class LeaseRenewer:
     def stream_opened(self) -> None:
         """Called when the stream is new: earlier keepalives are lost, and pending ones can be sent again."""
         if self._response is not None:
+            self._sent_at = self._loop.time()
             self._keepalives.renew(self.id)
 
     def on_response(self, ttl: int) -> None:

@@ -5,6 +5,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 from google.protobuf.message import Message
 
+from raftkv.client.transport.channel import Metadata
 from raftkv.pb import rpc
 from raftkv.pb.update import UpdateResponse
 
@@ -61,3 +62,26 @@ SNAPSHOT_PATH = "/etcdserverpb.Maintenance/Snapshot"
 RANGE_STREAM_PATH = "/etcdserverpb.KV/RangeStream"
 WATCH_PATH = "/etcdserverpb.Watch/Watch"
 LEASE_KEEP_ALIVE_PATH = "/etcdserverpb.Lease/LeaseKeepAlive"
+
+STALENESS_HEADER = b"raftkv-max-staleness-ms"
+_QUORUM_PATHS = (
+    "/etcdserverpb.KV/",
+    "/etcdserverpb.Lease/",
+    "/etcdserverpb.Cluster/",
+    "/etcdserverpb.Auth/",
+    "/raftkv.v1.",
+    ALARM.path,
+    DOWNGRADE.path,
+)
+
+
+def needs_quorum(path: str, request: Message, metadata: Metadata) -> bool:
+    """Whether a member without a leader cannot serve the request. False for an unknown service."""
+    if isinstance(request, rpc.MemberListRequest):
+        return request.linearizable
+    if isinstance(request, rpc.RangeRequest):
+        return not request.serializable and STALENESS_HEADER not in dict(metadata)
+    if isinstance(request, rpc.TxnRequest):
+        operations = [*request.success, *request.failure]
+        return not operations or not all(operation.request_range.serializable for operation in operations)
+    return path.startswith(_QUORUM_PATHS)

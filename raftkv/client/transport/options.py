@@ -4,7 +4,7 @@ import logging
 import os
 import ssl
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
@@ -99,6 +99,8 @@ class DialOptions(NamedTuple):
     """None: the built-in transport."""
     tls_files: TLSConfig | None = None
     """The files of `tls`, because grpcio takes no SSL context."""
+    on_far: Callable[[], None] | None = None
+    """Called while a TCP connect of the built-in transport takes longer than `http2.FAR_S`."""
 
     def check_process(self) -> None:
         """Raises ConfigError in a forked child of a process that has used grpcio, whose calls would wait for a thread of the parent."""

@@ -11,38 +11,29 @@ resolves it (`http2.dial`).
 """
 
 import asyncio
-import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from random import Random
-from typing import Any
 
 from raftkv.client.transport.endpoint import ServerAddress, address_family, with_others
 from raftkv.client.transport.reconnecting_stream import BackgroundTasks
+from raftkv.dns import Addresses, host_of
 
 RESOLVE_WAIT_S = 0.25
 """Calls wait this long for a resolution, then use the known addresses, so one slow name does not delay the other endpoints."""
 
-Addresses = Sequence[tuple[int, Any]]
-"""Address families and socket addresses, in the order that the system prefers."""
 Resolve = Callable[[ServerAddress], Awaitable[Sequence[ServerAddress]]]
 """Returns the endpoints that a name stands for. Raises OSError, UnicodeError."""
 
 
 def servers_of(endpoint: ServerAddress, addresses: Addresses) -> list[ServerAddress]:
     """The endpoints for a name with these addresses."""
-    found = dict.fromkeys((family, _ip_address(family, address)) for family, address in addresses)
+    found = dict.fromkeys((family, host_of(family, address)) for family, address in addresses)
     if max(Counter(family for family, _ in found).values(), default=0) < 2:
         return [endpoint]
     return [replace(endpoint, address=address) for _, address in found]
-
-
-def _ip_address(family: int, address: Any) -> str:
-    """The host of a socket address. Only IPv6 addresses from `getaddrinfo` have a fourth field, the zone."""
-    has_zone = family == socket.AF_INET6 and len(address) == 4 and address[3] and "%" not in address[0]
-    return f"{address[0]}%{address[3]}" if has_zone else str(address[0])
 
 
 class Endpoints:
@@ -83,6 +74,14 @@ class Endpoints:
         if endpoint == self.current:
             self.current = self.all[(self.all.index(endpoint) + 1) % len(self.all)]
             self._resolve_names()
+
+    def prefer(self, nearer: ServerAddress, *, over: ServerAddress) -> None:
+        """Switches to `nearer` if `over` is still current. It moves up in the order, so that a failover skips no endpoint."""
+        if over == self.current and nearer in self.all:
+            order = list(self.all)
+            self.current = order.pop(order.index(nearer))
+            order.insert(order.index(over) + 1, self.current)
+            self.all = tuple(order)
 
     async def wait_resolved(self) -> None:
         """Returns when the names are resolved, or RESOLVE_WAIT_S after that has begun."""

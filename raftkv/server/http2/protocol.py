@@ -24,8 +24,10 @@ from raftkv.server.http2.server_context import ServerContext
 from raftkv.server.http2.stream import Stream
 from raftkv.server.http2.streaming import StreamingCall
 from raftkv.server.http2.unary import ServerStreamCall, UnaryServerCall
+from raftkv.server.rpc.metadata import DISCONNECT_GRACE
 from raftkv.server.rpc.method import Kind
 from raftkv.server.threshold import Threshold
+from raftkv.tcp_keepalive import disable_keepalive
 from raftkv.tls.names import common_name
 from raftkv.wire import frame_message, frame_prefix
 
@@ -246,11 +248,19 @@ class GrpcProtocol(asyncio.Protocol):
             call = ServerStreamCall(self, stream, route, None)
         else:
             call = StreamingCall(self, stream, route, None)
+            self._exempt_bound_leases(route)
         stream.receiver = call
         if volatile and not self._take_volatile(call, volatile):
             return
         if isinstance(call, StreamingCall):
             call.start()
+
+    def _exempt_bound_leases(self, route: Route) -> None:
+        """Stops TCP keepalive if this stream binds leases to the connection (raftkv.tcp_keepalive)."""
+        if DISCONNECT_GRACE in route.metadata and self._transport is not None:
+            connection = self._transport.get_extra_info("socket")
+            if connection is not None:
+                disable_keepalive(connection)
 
     def _accept_http1(self, stream: Stream, head: RequestHead, volatile: tuple[Field, ...]) -> None:
         factory, transport = self._shared.http1, self._transport

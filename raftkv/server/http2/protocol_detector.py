@@ -17,6 +17,7 @@ import structlog
 from raftkv.server.http2.frames import PREFACE
 from raftkv.server.http2.protocol import GrpcProtocol
 from raftkv.server.http2.server_context import ServerContext
+from raftkv.tcp_keepalive import enable_keepalive
 from raftkv.tls import ServerTLS
 from raftkv.tls.log_throttle import LogThrottle
 
@@ -117,6 +118,8 @@ class ProtocolDetector(asyncio.Protocol):
         if not self._limiter.admit(self) or not self._is_allowed(transport):
             self._transport.abort()
             return
+        if (connection := transport.get_extra_info("socket")) is not None:
+            enable_keepalive(connection)
         tls = transport.get_extra_info("ssl_object")
         negotiated = tls.selected_alpn_protocol() if tls is not None else None
         if negotiated == "h2":

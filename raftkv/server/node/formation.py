@@ -34,6 +34,8 @@ from raftkv.tls import ClientTLS, ServerTLS
 log = structlog.get_logger(__name__)
 
 RESPONSE_TIMEOUT_S = 2.0
+QUERY_ROUND_TRIPS = 3
+"""TCP, TLS and the query. Raft works with round trips of up to an election timeout, so the first start must, too."""
 FIRST_PAUSE_S = 0.05
 LAST_PAUSE_S = 0.5
 SILENCE_S = 1.0
@@ -142,6 +144,7 @@ class _ClusterSurvey:
     def __init__(self, config: ServerConfig, identity: Identity, tls: Callable[[], SSLContext] | None) -> None:
         self._identity = identity
         self._tls = tls
+        self._timeout_s = max(RESPONSE_TIMEOUT_S, QUERY_ROUND_TRIPS * config.election_timeout / 1000)
         self._token = config.initial_cluster_token
         self._own_urls = config.members[config.name]
         self._others = {name: urls for name, urls in config.members.items() if name != config.name}
@@ -180,7 +183,7 @@ class _ClusterSurvey:
     async def _request(self, name: str) -> Answer | None:
         for url in self._others[name]:
             try:
-                async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                async with asyncio.timeout(self._timeout_s):
                     hello, members = await fetch_members(url, self._tls)
             except (OSError, ValueError, EOFError, DecodeError, PeerError) as error:  # TimeoutError is an OSError
                 self._reasons[name] = f"{url}: {str(error) or 'no response'}"

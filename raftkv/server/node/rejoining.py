@@ -28,7 +28,8 @@ from raftkv.tls import ClientTLS
 log = structlog.get_logger(__name__)
 
 PAUSE_S = 1.0
-CONFIRM_S = 5.0
+CONFIRM_S = 8.0
+"""For each of two steps, which are not retried, and may each need a slow DNS lookup."""
 REMEDY = (
     "start the members that are down; remove one that is lost for good with `raftkv member list` and `raftkv member remove ID`"
 )
@@ -92,8 +93,8 @@ async def confirmed_members(config: ServerConfig) -> list[Sequence[Member]]:
         try:
             async with asyncio.timeout(CONFIRM_S):
                 hello, members = await fetch_members(url, ClientTLS(settings).context if settings else None)
-                async with _client(config, [each for each in members if hello.source == each.ID]) as client:
-                    return (await client.members()).members
+            async with _client(config, [each for each in members if hello.source == each.ID]) as client:
+                return (await client.members(timeout=CONFIRM_S)).members
         except (OSError, EOFError, RaftKVError) as error:  # TimeoutError is an OSError
             log.warning("cannot confirm the removal of this member", peer=url, reason=str(error) or "no quorum responds")
             return ()

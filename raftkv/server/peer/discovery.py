@@ -13,6 +13,7 @@ import asyncio
 import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from google.protobuf.message import DecodeError
 
@@ -20,6 +21,7 @@ from raftkv.errors import ConfigError, PeerError
 from raftkv.pb import raft as pb
 from raftkv.pb.rpc import Member
 from raftkv.server.peer.address import Address
+from raftkv.server.peer.dialling import connect, open_streams
 from raftkv.server.peer.framing import pack
 from raftkv.server.peer.greeting import PROTOCOL, read_frame, read_welcome
 
@@ -68,7 +70,7 @@ async def fetch_members(url: str, tls: Callable[[], ssl.SSLContext] | None) -> t
     """The Hello of the node at a peer URL, and the members that it knows. Raises OSError, PeerError."""
     address = Address.of(url)
     context = tls() if tls is not None and address.secure else None
-    reader, writer = await asyncio.open_connection(address.host, address.port, ssl=context)
+    reader, writer = await open_streams(partial(connect, address, context))
     try:
         hello, members, _ = await request_members(reader, writer)
         return hello, members

@@ -67,6 +67,7 @@ class Link:
         self._owner = owner
         self._node_id = node_id
         self._connection = _Outbound(self._lost)
+        self._pause: asyncio.Future[None] | None = None
         self._task = owner.tasks.create_task(self._keep_connected(), name=f"link to {url}")
 
     def send(self, frames: list[bytes]) -> bool:
@@ -109,6 +110,11 @@ class Link:
             log.warning("peer does not respond, reconnecting", peer=self.url, silent_s=round(connection.silent_s))
             transport.abort()
 
+    def retry_now(self) -> None:
+        """Ends the pause between two attempts, because the member has connected to this node."""
+        if self._pause is not None:
+            self._pause.cancel()
+
     def responded(self) -> None:
         """Called for each RPC response."""
         self._connection.requested_at = None
@@ -144,7 +150,8 @@ class Link:
             self._connection.abort()
             if was_alive and self._owner.receives_from(self._node_id):
                 self._owner.unreachable_but_alive(self._node_id, self.url)
-            await asyncio.sleep(delay)
+            self._pause = asyncio.get_running_loop().create_future()
+            await asyncio.wait([self._pause], timeout=delay)
             delay = min(delay * 2, LAST_RETRY_S)
 
     async def _connect(self, connection: "_Outbound") -> None:

@@ -289,6 +289,8 @@ class TcpTransport:
         self._senders[connection.source] = connection
         if earlier is not None:
             earlier.abort()
+        if connection.source in self._links:
+            self._links[connection.source].retry_now()
         self._learn_directories()
 
     def shares_history(self, hello: pb.Hello) -> bool:

@@ -6,6 +6,7 @@ signals, and sockets are simulated. If all tasks wait and no timer is set, it ra
 
 import asyncio
 import selectors
+import socket
 from collections import Counter, deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context, copy_context
@@ -131,6 +132,10 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     def call_later(self, delay: float, callback: Callable[..., object], *args: Any, context: Context | None = None) -> Any:  # type: ignore[override] # as above
         return self.call_at(self._virtual.elapsed + delay, callback, *args, context=context)
+
+    async def getaddrinfo(self, host: Any, port: Any, **_options: Any) -> Any:
+        """The name of a simulated machine is also its address."""
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, port))]
 
     async def create_connection(  # type: ignore[override] # the part of it that nodes use
         self, make: Callable[[], asyncio.Protocol], host: str, _port: int, **_options: Any

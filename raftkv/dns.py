@@ -1,0 +1,97 @@
+"""DNS lookups that outlive the connection attempt that started them.
+
+If the first name server hangs, each lookup takes 5 s (resolv.conf(5)), which is longer than an attempt. So all attempts on an event loop
+share the pending lookup of a name, and the result of a slow lookup stands in for the next one while that is slow, too:
+
+    lookup    |------- 5 s -------|  |------- 5 s -------|
+    attempts  |-- 2 s --|-- 2 s --|  |-| connects to the first result     | the second one finds a server that has moved
+
+The result of a quick lookup is never reused.
+"""
+
+import asyncio
+import socket
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
+
+SLOW_S = 0.25
+MAX_AGE_S = 30.0
+"""Of a reused result. Another server may get the address later."""
+
+Addresses = Sequence[tuple[int, Any]]
+"""Address families and socket addresses, in the order that the system prefers."""
+
+
+class _SlowResult(NamedTuple):
+    addresses: Addresses
+    expires_at: float
+
+
+class _Lookups:
+    """The lookups of one event loop, by host and port."""
+
+    def __init__(self) -> None:
+        self.pending: dict[tuple[str, int], asyncio.Task[Addresses]] = {}
+        self.slow: dict[tuple[str, int], _SlowResult] = {}
+
+    def start(self, host: str, port: int) -> asyncio.Task[Addresses]:
+        def ended(task: asyncio.Task[Addresses]) -> None:
+            del self.pending[host, port]
+            if not task.cancelled() and task.exception() is not None:
+                self.slow.pop((host, port), None)
+
+        if (host, port) not in self.pending:
+            self.pending[host, port] = asyncio.get_running_loop().create_task(self._run(host, port), name=f"look up {host}")
+            self.pending[host, port].add_done_callback(ended)
+        return self.pending[host, port]
+
+    async def _run(self, host: str, port: int) -> Addresses:
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        addresses = [(family, address) for family, _, _, _, address in found]
+        now = loop.time()
+        self.slow = {name: result for name, result in self.slow.items() if result.expires_at > now and name != (host, port)}
+        if now - began >= SLOW_S:
+            self.slow[host, port] = _SlowResult(addresses, now + MAX_AGE_S)
+        return addresses
+
+
+_by_loop: WeakKeyDictionary[asyncio.AbstractEventLoop, _Lookups] = WeakKeyDictionary()
+
+
+def _lookups() -> _Lookups:
+    return _by_loop.setdefault(asyncio.get_running_loop(), _Lookups())
+
+
+async def look_up(host: str, port: int) -> Addresses:
+    """Returns at least one address. Cancelling the call does not cancel the lookup. Raises OSError, UnicodeError."""
+    lookup = _lookups().start(host, port)
+    await asyncio.wait([lookup], timeout=SLOW_S)
+    if not lookup.done():
+        if addresses := last_slow_result(host, port):
+            return addresses
+        await asyncio.wait([lookup])
+    if lookup.cancelled():  # asyncio.run cancels all tasks, while holders may still clean up
+        raise socket.gaierror(socket.EAI_AGAIN, "the DNS lookup was cancelled")
+    return lookup.result()
+
+
+def last_slow_result(host: str, port: int) -> Addresses:
+    """The result of the name's last lookup, if that was slow and is recent; otherwise empty."""
+    result = _lookups().slow.get((host, port))
+    if result is None or result.expires_at <= asyncio.get_running_loop().time():
+        return ()
+    return result.addresses
+
+
+def is_unresolved(host: str, port: int) -> bool:
+    """Whether attempts to connect to this name are waiting for DNS."""
+    return (host, port) in _lookups().pending and not last_slow_result(host, port)
+
+
+def host_of(family: int, address: Any) -> str:
+    """The host of a socket address. Only IPv6 addresses from `getaddrinfo` have a fourth field, the zone."""
+    has_zone = family == socket.AF_INET6 and len(address) == 4 and address[3] and "%" not in address[0]
+    return f"{address[0]}%{address[3]}" if has_zone else str(address[0])

@@ -1,0 +1,215 @@
+"""The client with members that have no leader, slow DNS, and endpoints at different distances."""
+
+import asyncio
+import socket
+import threading
+from collections import Counter
+from contextlib import AsyncExitStack
+from random import Random
+
+import pytest
+
+from raftkv import dns
+from raftkv.client import BlockingClient, Client
+from raftkv.client.transport import dispatcher, nearest
+from raftkv.client.transport.endpoint import parse_endpoints
+from raftkv.errors import Code, ConnectError, NoLeaderError, OutcomeUnknownError
+from raftkv_chaos.sim.machine.loop import run
+from tests.client.scripted import ScriptedServer
+
+pytestmark = pytest.mark.builtin_transport
+
+
+class First(Random):
+    def randrange(self, *_):
+        return 0
+
+
+def healthy(request):
+    request.respond(b"")
+
+
+def leaderless(request):
+    """A real member would hold the other requests until it has a leader."""
+    if request.headers.get(b"hasleader") == b"true":
+        request.refuse(Code.UNAVAILABLE, NoLeaderError.text)
+    else:
+        request.respond(b"")
+
+
+@pytest.fixture
+async def servers():
+    async with AsyncExitStack() as stack:
+        yield [await stack.enter_async_context(ScriptedServer(healthy)) for _ in range(3)]
+
+
+def client_of(servers, kind=Client):
+    return kind([server.endpoint for server in servers], rng=First(), timeout=30)
+
+
+def requests(servers):
+    return [len(server.requests) for server in servers]
+
+
+@pytest.mark.parametrize(
+    "call", [lambda client: client.put("a", "b"), lambda client: client.get("a"), Client.members], ids=["put", "get", "members"]
+)
+async def test_a_call_that_needs_a_quorum_leaves_members_without_a_leader_at_once(servers, call, monkeypatch):
+    monkeypatch.setattr(dispatcher, "backoff", pytest.fail)
+    servers[0].script = servers[1].script = leaderless
+    async with client_of(servers) as client:
+        await call(client)
+    assert requests(servers) == [1, 1, 1]
+
+
+async def test_during_an_election_a_call_tries_each_endpoint_once_and_then_waits(servers):
+    changes = []
+    async with client_of(servers) as client:
+        await client.get("a")
+        client.on_connection_change(changes.append)
+        for server in servers:
+            server.script = leaderless
+        await client.put("a", "b")
+        assert not changes
+    assert requests(servers) == [3, 1, 1]
+
+
+async def test_local_calls_stay_at_a_member_without_a_leader(servers):
+    servers[0].script = leaderless
+    async with client_of(servers) as client:
+        await client.range("a", serializable=True)
+        await client.range("a", max_staleness_ms=5)
+        await client.members(linearizable=False)
+        await client.status()
+    assert requests(servers) == [4, 0, 0]
+
+
+async def test_a_write_in_doubt_is_not_resent_to_etcd(servers):
+    async with client_of(servers) as client:
+        await client.get("a")
+        servers[0].script = leaderless
+        servers[1].script = lambda request: request.connection.drop()
+        with pytest.raises(OutcomeUnknownError):
+            await client.put("a", "b")
+    assert requests(servers) == [2, 1, 0]
+
+
+async def test_a_blocking_call_leaves_a_member_that_has_lost_its_leader(servers):
+    def program():
+        with client_of(servers, BlockingClient) as client:
+            client.get("a")
+            servers[0].script = leaderless
+            client.put("a", "b")
+
+    await asyncio.to_thread(program)
+    assert requests(servers) == [2, 1, 0]
+
+
+@pytest.fixture
+def name_server(monkeypatch):
+    """Answers one lookup of member.test for each release."""
+    answers, resolve = threading.Semaphore(0), socket.getaddrinfo
+    answers.lookups = 0
+
+    def getaddrinfo(host, *arguments):
+        if host == "member.test":
+            answers.lookups += 1
+            answers.acquire(timeout=20)
+        return resolve("127.0.0.1", *arguments)
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    yield answers
+    answers.release(100)
+
+
+def named(server):
+    return server.endpoint.replace("127.0.0.1", "member.test")
+
+
+async def test_a_lookup_outlives_its_dial_and_the_error_names_dns(servers, name_server):
+    async with Client(named(servers[0]), dial_timeout=1, wait_for_ready=False) as client:
+        with pytest.raises(ConnectError, match="DNS lookup has not finished"):
+            await client.get("a")
+        assert name_server.lookups == 1
+        name_server.release()
+        await client.get("a")
+
+
+async def test_a_connected_blocking_client_needs_no_dns(servers, name_server):
+    def program():
+        name_server.release(100)
+        with BlockingClient(named(servers[0]), timeout=30) as client:
+            client.get("a")
+            lookups = name_server.lookups
+            client.get("a")
+            assert name_server.lookups == lookups
+
+    await asyncio.to_thread(program)
+    assert len(servers[0].connections) == 2
+
+
+@pytest.mark.parametrize(
+    ("lookup_s", "pause_s", "expected"),
+    [(0.01, 0, ["old", "new", "new"]), (5, 6, ["old", "old", "new"]), (5, 60, ["old", "new", "new"])],
+)
+def test_a_member_that_moves_is_found(lookup_s, pause_s, expected):
+    addresses = ["old", "new", "new"]
+
+    async def getaddrinfo(host, port, **_):
+        await asyncio.sleep(lookup_s)
+        return [(socket.AF_INET, 0, 0, "", addresses.pop(0))]
+
+    async def scenario():
+        asyncio.get_running_loop().getaddrinfo = getaddrinfo
+        for address in expected:
+            assert await dns.look_up("member.test", 1) == [(socket.AF_INET, address)]
+            await asyncio.sleep(pause_s)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("connect_ms", "chosen"), [((80, 1, 2), {2, 3}), ((80, 70, 1), {3}), ((80, 50, 60), {None}), ((3, 1, 1), {None})]
+)
+def test_clients_spread_over_the_much_nearer_endpoints(connect_ms, chosen):
+    current, *others = parse_endpoints("127.0.0.1:1,127.0.0.1:2,127.0.0.1:3")
+
+    async def scenario():
+        asyncio.get_running_loop().sock_connect = lambda _, address: asyncio.sleep(connect_ms[address[1] - 1] / 1000)
+        return [await nearest.find_nearer(current, others, Random(seed)) for seed in range(30)]
+
+    ports = Counter(endpoint and endpoint.port for endpoint in run(scenario()))
+    assert set(ports) == chosen
+    assert min(ports.values()) >= 10
+
+
+async def test_a_client_leaves_a_far_endpoint_and_still_fails_over_to_all(servers, monkeypatch):
+    loop, compared = asyncio.get_running_loop(), asyncio.Event()
+    connect = loop.sock_connect
+
+    async def sock_connect(connection, address):
+        if f"127.0.0.1:{address[1]}" != servers[2].endpoint:
+            await compared.wait()
+        await connect(connection, address)
+
+    async def find_nearer(*arguments):
+        try:
+            return await nearest.find_nearer(*arguments)
+        finally:
+            compared.set()
+
+    monkeypatch.setattr(loop, "sock_connect", sock_connect)
+    monkeypatch.setattr(dispatcher, "find_nearer", find_nearer)
+    async with client_of(servers) as client:
+        await client.get("a")
+        await client.get("a")
+        assert servers[2].requests
+        servers[0].script = servers[2].script = leaderless
+        await client.get("a")
+        assert len(servers[1].requests) == 1
+
+
+async def test_a_near_client_opens_one_connection(servers):
+    async with client_of(servers) as client:
+        await client.get("a")
+    assert [len(server.connections) for server in servers] == [1, 0, 0]
