@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from raftkv.server.replica.read_index import ReadIndexWaiters
 from raftkv.server.replica.storage_writer import StorageWriter
 from raftkv.server.storage.engine import Batch
 from raftkv.server.watch.hub import Hub
@@ -69,3 +70,15 @@ def test_lost_events_are_found_by_the_watch_checker(monkeypatch: pytest.MonkeyPa
     result = run_seed(5, kinds=(), duration_s=3.0)
     assert result.verdict == VIOLATION
     assert result.found_by.startswith("watch: ")
+
+
+def test_a_member_that_discards_late_responses_is_found_on_slow_links(monkeypatch):
+    expire = ReadIndexWaiters.expire
+
+    def forgetful(self, now):
+        expire(self, now)
+        self._overdue.clear()
+
+    assert run_seed(53, kinds=(), duration_s=2.0).verdict != VIOLATION
+    monkeypatch.setattr(ReadIndexWaiters, "expire", forgetful)
+    assert run_seed(53, kinds=(), duration_s=2.0).found_by == "slow links"

@@ -216,6 +216,7 @@ def draw_setup(
     count = nodes or rng.choice((1, 2, 3, 3, 3, 3, 3, 4, 5, 5))
     tick_s, election_ticks = rng.choice(((0.1, 10), (0.03, 9), (0.1, 5), (0.05, 10)))
     knobs, newer = (_draw_knobs(rng, tick_s, election_ticks) for _ in range(2))
+    knobs = replace(knobs, probes=Random(f"raftkv-chaos probes {seed}").random() < 0.5)  # they widen the windows of slow links
     traffic = replace(_draw_traffic(rng), sharers=Random(f"raftkv-chaos sharers {seed}").choice((0, 2)))
     grows = count == 1 and "member" in kinds
     schedule = draw_schedule(

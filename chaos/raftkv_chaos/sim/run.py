@@ -1,7 +1,7 @@
 """One run of the simulator: the seed determines the cluster, its clients and the faults.
 
     safety     clients work under faults; Raft's invariants are checked after every step
-    liveness   the faults end; first a quorum must recover by itself, then all nodes
+    liveness   the faults end; first a quorum must recover by itself, then all nodes, also over slow links
     verdict    the clients' histories are compared with the committed log
 
 A seed gives the same run on every machine and with every hash seed, until the code changes. `SeedResult.trace` is a checksum of all
@@ -35,6 +35,7 @@ from raftkv_chaos.sim.checks.health import Health
 from raftkv_chaos.sim.checks.judge import Verdicts, judge
 from raftkv_chaos.sim.checks.memory import check_memory_at_random
 from raftkv_chaos.sim.checks.reference import judge_api
+from raftkv_chaos.sim.checks.slow_links import check_slow_links
 from raftkv_chaos.sim.checks.translation import CommittedLogReader
 from raftkv_chaos.sim.checks.violation import Violation, ViolationError
 from raftkv_chaos.sim.clients.api import ApiClient, ApiTraffic
@@ -292,6 +293,7 @@ class _Run:
         self._recorder.note("receive", "end", "watch", {"kind": "final", "revision": revision})
         for task in client_tasks:
             task.cancel()
+        await check_slow_links(self._cluster, random.Random(f"raftkv-chaos slow links {self._seed}"))
         if self._setup.workload == API:
             await check_divergence_is_noticed(self._cluster, self._fork())
 
