@@ -66,6 +66,22 @@ def test_members_that_disagree_about_the_leader_are_reported() -> None:
     assert found(member(1, leader=0), member(2, leader=0), member(3, leader=0))["no-leader"] == "cluster"
 
 
+@pytest.mark.parametrize(("leader", "far_s", "noted"), [(3, 0.0512, ["n3"]), (1, 0.0512, []), (3, 0.0064, [])])
+def test_a_leader_that_is_far_from_a_quorum_gets_a_note(leader, far_s, noted):
+    def metrics(number):
+        lines = ['raftkv_version{version="1"} 1']
+        for other in {1, 2, 3} - {number}:
+            bounds = (far_s if 3 in {number, other} else 0.0004, "+Inf")
+            lines += [f'etcd_network_peer_round_trip_time_seconds_bucket{{To="{other}",le="{bound}"}} 10' for bound in bounds]
+        return Scrape.parse("\n".join(lines))
+
+    findings = diagnose(ClusterFacts(members=[member(number, leader=leader, metrics=metrics(number)) for number in (1, 2, 3)]))
+    assert [finding.subject for finding in findings] == noted
+    for finding in findings:
+        assert finding.severity.value == "note"
+        assert "n1 and n2 with a higher --leader-priority" in finding.advice
+
+
 def test_unreadable_facts_are_reported() -> None:
     unread = {"its metrics": "[Errno 111] Connection refused"}
     assert found(member(1), member(2, unread=unread), member(3)) == {"unread": "n2"}

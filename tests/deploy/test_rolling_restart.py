@@ -5,6 +5,7 @@ The client's writes have request ids. If the response is lost with a leader, the
 
 import asyncio
 import os
+import subprocess
 import sys
 import urllib.request
 from pathlib import Path
@@ -92,7 +93,7 @@ async def test_no_write_fails_while_all_members_are_upgraded(
     assert output.splitlines()[-1] == "all members were restarted"
     restarted = [line.removeprefix("restarting ") for line in output.splitlines() if line.startswith("restarting ")]
     assert sorted(restarted) == sorted(node.client_url for node in cluster.nodes)
-    assert restarted[-1] in {leader.client_url for leader in leaders[:2]}  # one of them led when the script began
+    assert restarted[-1] in {leader.client_url for leader in leaders}
     assert min(load.acknowledged) > 10
     assert [one.version for one in found.kvs] == load.acknowledged  # each write was applied exactly once
     assert all("0.0.1" in version(node.endpoint) for node in cluster.nodes)
@@ -104,3 +105,13 @@ def version(endpoint: str) -> str:
     with urllib.request.urlopen(f"http://{endpoint}/metrics", timeout=10) as response:
         text: str = response.read().decode()
     return next(line for line in text.splitlines() if line.startswith("raftkv_version{"))
+
+
+def test_a_member_that_becomes_the_leader_meanwhile_is_restarted_last(start_cluster, shell_path):
+    cluster = start_cluster(RaftkvCluster, size=3)
+    leader = cluster.leader()
+    first, second = sorted((node for node in cluster.nodes if node is not leader), key=lambda node: node.client_url)
+    environment = {**os.environ, "PATH": shell_path, "RAFTKV_ENDPOINTS": ",".join(cluster.endpoints)}
+    command = [SCRIPT, "sh", "-c", f"raftkv move-leader {second.status().header.member_id:x} >/dev/null"]
+    output = subprocess.run(command, env=environment, capture_output=True, text=True, check=True).stdout
+    assert output.splitlines()[:3] == [f"restarting {node.client_url}" for node in (first, leader, second)]

@@ -3,12 +3,12 @@
 The thresholds for disks and networks are those of etcd's guidance and alerts, because the same algorithm depends on them.
 """
 
-from collections.abc import Iterator
-from math import isfinite
+from collections.abc import Iterator, Sequence
+from math import inf, isfinite
 
 from raftkv import health_rules
 from raftkv.health_rules import Finding, Severity
-from raftkv_cli.inspection.facts import ClusterFacts
+from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
 from raftkv_cli.inspection.scrape import Scrape
 
 MAX_FRAGMENTATION = 3.0
@@ -17,6 +17,10 @@ FRAGMENTED_DIRECTORY = (
     "raftkv defrag frees the space of deleted data. The files also hold current values twice, and the Raft log: with large values, "
     "lower --snapshot-count and --snapshot-catchup-entries."
 )
+ROUND_TRIPS = "etcd_network_peer_round_trip_time_seconds"
+FAR_FACTOR = 4
+"""Two buckets of that histogram, so the round trips differ by at least a factor of two."""
+MIN_FAR_S = 0.015
 BUSY_CORE_SHARE = 0.25
 """From this average CPU time on, the compiled build is worth its installation."""
 MIN_UPTIME_S = 600.0
@@ -56,7 +60,35 @@ def check_latencies(cluster: ClusterFacts) -> Iterator[Finding]:
         yield from health_rules.check_disk(member.name, _p99(metrics, "etcd_disk_wal_fsync_duration_seconds"))
         yield from health_rules.check_loop(member.name, _p99(metrics, "raftkv_loop_lag_seconds"))
         yield from health_rules.check_commits(member.name, _p99(metrics, "etcd_disk_backend_commit_duration_seconds"))
-        yield from health_rules.check_network(member.name, _p99(metrics, "etcd_network_peer_round_trip_time_seconds"))
+        yield from health_rules.check_network(member.name, _p99(metrics, ROUND_TRIPS))
+    yield from _check_leader_distance(cluster)
+
+
+def _check_leader_distance(cluster: ClusterFacts) -> Iterator[Finding]:
+    leader = cluster.leader
+    if leader is None or leader.metrics is None or not leader.metrics.label("raftkv_version", "version"):
+        return
+    distances = {voter.name: _quorum_round_trip_s(voter, cluster.voters) for voter in cluster.voters}
+    own_s = distances.get(leader.name, inf)
+    nearer = [name for name, each_s in distances.items() if FAR_FACTOR * each_s <= own_s]
+    if nearer and MIN_FAR_S < own_s < inf:
+        best_s = min(distances.values())
+        yield Finding(
+            severity=Severity.NOTE,
+            check="far-leader",
+            subject=leader.name,
+            problem=f"its median round trip to a quorum is up to {1000 * own_s:g} ms, and another member's {1000 * best_s:g} ms",
+            advice=f"Start {' and '.join(nearer)} with a higher --leader-priority: see docs/operations/multi-region.md",
+        )
+
+
+def _quorum_round_trip_s(member: MemberFacts, voters: Sequence[MemberFacts]) -> float:
+    """The median round trip to the farthest voter of a member's nearest quorum; infinity if it is unknown."""
+    if member.metrics is None:
+        return inf
+    others = [voter for voter in voters if voter is not member and voter.status is not None]
+    medians_s = sorted([0.0, *(member.metrics.quantile(ROUND_TRIPS, 0.5, To=f"{voter.id:x}") or inf for voter in others)])
+    return medians_s[len(voters) // 2] if len(medians_s) > len(voters) // 2 else inf
 
 
 def _p99(metrics: Scrape, metric: str) -> float:
