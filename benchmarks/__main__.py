@@ -19,6 +19,7 @@ from benchmarks.failover import run_failovers
 from benchmarks.figures import BASELINE, REFERENCE, Figures
 from benchmarks.keepalives import run_keepalives
 from benchmarks.large_store import run_large_store
+from benchmarks.latency import run_latency
 from benchmarks.load import Load, LoadFailedError, ToolMissingError, build
 from benchmarks.old_store import REQUESTS, STORES, Cells, old_store_report, run_old_store
 from benchmarks.production import run_production, run_users
@@ -53,6 +54,7 @@ PARTS = (
     "storm",
     "keepalives",
     "failover",
+    "latency",
     "store",
     "old",
     "offered",
@@ -114,7 +116,7 @@ def main() -> int:
         else [etcd_cluster(options.etcd) if options.etcd and name == REFERENCE else TARGETS[name] for name in options.targets]
     )
     try:
-        load = Load(PROGRAM) if set(options.parts) <= {"old", "keepalives"} else build(PROGRAM)  # these need no Go
+        load = Load(PROGRAM) if set(options.parts) <= {"old", "keepalives", "latency"} else build(PROGRAM)  # these need no Go
     except ToolMissingError as error:
         sys.stderr.write(f"{error}\n")
         return 2
@@ -221,6 +223,7 @@ def _measure(bench: Bench, size: RunSize, part: str, operations: Sequence[str]) 
         "locks": lambda: run_locks(bench, rounds=rounds, seconds=seconds),
         "storm": lambda: run_storms(bench, rounds=rounds),
         "failover": lambda: run_failovers(bench, kills=size.kills),
+        "latency": lambda: run_latency(bench, rounds=rounds, seconds=seconds),
         "store": lambda: run_large_store(bench, keys=size.keys, rounds=rounds),
         "old": lambda: run_old_store(bench, size.cells, rounds=size.old_rounds),
         "offered": lambda: run_saturation(bench, rates=size.rates, seconds=seconds),

@@ -49,7 +49,8 @@ class Sink(Protocol):
 class Wire:
     """One direction between two ends. Changes of its faults also affect waiting data."""
 
-    def __init__(self, rng: Random) -> None:
+    def __init__(self, rng: Random, *, capacity_bytes: int = MAX_WAITING_BYTES) -> None:
+        self.capacity_bytes = capacity_bytes
         self.faults = NO_FAULTS
         self.rng = rng
         self.flows: set[Flow] = set()
@@ -107,7 +108,7 @@ class Flow:
         self._due = max(self._due, self._loop.time() + self._wire.next_delay_s())
         self._waiting.append((self._due, data))
         self._size += len(data or b"")
-        if self._size > MAX_WAITING_BYTES:
+        if self._size > self._wire.capacity_bytes:
             self._pause_sender(True)
         self.flush()
 
@@ -115,13 +116,13 @@ class Flow:
         """Forwards the data that is due."""
         if self.sink is None or self._wire.faults.blocked:
             return
-        held = self._size > MAX_WAITING_BYTES
+        held = self._size > self._wire.capacity_bytes
         now = self._loop.time()
         while self._waiting and self._waiting[0][0] <= now:
             _, data = self._waiting.popleft()
             self._size -= len(data or b"")
             self._forward(data)
-        if held and self._size <= MAX_WAITING_BYTES:
+        if held and self._size <= self._wire.capacity_bytes:
             self._pause_sender(False)
         if self._waiting and self._timer is None:
             self._timer = self._loop.call_at(self._waiting[0][0], self._wake)
