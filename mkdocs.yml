@@ -94,6 +94,7 @@ nav:
       - From empty machines to production: operations/production.md
       - Run a member as a service: operations/deployment.md
       - Run a cluster in Kubernetes: operations/helm.md
+      - Run a cluster across zones or regions: operations/multi-region.md
       - Secure a cluster with TLS: operations/security.md
       - Add users and roles: operations/users.md
       - Let two teams share a cluster: operations/teams.md
