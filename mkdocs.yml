@@ -158,4 +158,12 @@ nav:
       - Simulator: internals/simulator.md
       - Find out why a seed failed: internals/failed-seeds.md
       - Architecture: architecture.md
+      - Consensus and replication: internals/consensus.md
+      - Storage engine: internals/storage.md
+      - State machine: internals/state-machine.md
+      - Server transport: internals/transport.md
+      - Training layer: internals/training.md
+      - Client and CLI design: internals/client.md
+      - Compiled build: internals/compiled-build.md
+      - Test layers: internals/testing.md
       - Changelog: changelog.md

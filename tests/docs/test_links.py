@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+from functools import cache
 from itertools import pairwise
 from urllib.parse import unquote, urlsplit
 
@@ -22,11 +23,12 @@ def links(page):
     return [link for part in parts if (link := part.attrGet("href") or part.attrGet("src"))]
 
 
-def anchors(page):
+@cache
+def anchors(source):
     """The anchors that GitHub and GitLab give the headings, and the invisible ones of sections that have moved."""
-    tokens = MARKDOWN.parse(page.read_text())
+    tokens = MARKDOWN.parse(source)
     headings = [text.content for tag, text in pairwise(tokens) if tag.type == "heading_open"]
-    invisible = set(re.findall(r'<a id="([^"]+)">', page.read_text()))
+    invisible = set(re.findall(r'<a id="([^"]+)">', source))
     return invisible | {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
@@ -35,7 +37,9 @@ def is_broken(page, link):
     if url.scheme:
         return False
     target = page.parent / url.path if url.path else page
-    return not target.exists() or (target.suffix == ".md" and url.fragment != "" and url.fragment not in anchors(target))
+    return not target.exists() or (
+        target.suffix == ".md" and url.fragment != "" and url.fragment not in anchors(target.read_text())
+    )
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
@@ -52,6 +56,12 @@ def test_the_pages_of_the_last_release_keep_their_addresses():
     released = [name for name in git("ls-tree", "-r", "--name-only", RELEASES[-1], "docs") if name.endswith(".md")]
     assert released
     assert [name for name in released if not (ROOT / name).exists()] == []
+    lost = []
+    for name in (*released, "README.md", "ARCHITECTURE.md"):
+        before = subprocess.check_output(["git", "show", f"{RELEASES[-1]}:{name}"], cwd=ROOT, text=True)
+        sections = before.partition("\n")[2]  # a link to a former title still lands at the top
+        lost += [f"{name}#{anchor}" for anchor in sorted(anchors(sections) - anchors((ROOT / name).read_text()))]
+    assert not lost, " ".join(lost)
 
 
 @pytest.mark.parametrize("tree", [(), RELEASES[-1:]], ids=["today", "released"])
