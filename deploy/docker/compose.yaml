@@ -1,4 +1,5 @@
-# Three members on one machine: docker compose -f deploy/docker/compose.yaml up
+# Three members on one machine: PUBLISH_ADDRESS=127.0.0.1 docker compose -f deploy/docker/compose.yaml up
+# They have no authentication, and without PUBLISH_ADDRESS their ports are published on all interfaces.
 x-member: &member
   build:
     context: ../..
@@ -25,7 +26,7 @@ services:
       RAFTKV_NAME: a
       RAFTKV_ADVERTISE_CLIENT_URLS: http://a:2379
       RAFTKV_INITIAL_ADVERTISE_PEER_URLS: http://a:2380
-    ports: ["2379:2379"]
+    ports: ["${PUBLISH_ADDRESS:-}:2379:2379"]
     volumes: ["a:/var/lib/raftkv"]
   b:
     <<: *member
@@ -35,7 +36,7 @@ services:
       RAFTKV_NAME: b
       RAFTKV_ADVERTISE_CLIENT_URLS: http://b:2379
       RAFTKV_INITIAL_ADVERTISE_PEER_URLS: http://b:2380
-    ports: ["22379:2379"]
+    ports: ["${PUBLISH_ADDRESS:-}:22379:2379"]
     volumes: ["b:/var/lib/raftkv"]
   c:
     <<: *member
@@ -45,7 +46,7 @@ services:
       RAFTKV_NAME: c
       RAFTKV_ADVERTISE_CLIENT_URLS: http://c:2379
       RAFTKV_INITIAL_ADVERTISE_PEER_URLS: http://c:2380
-    ports: ["32379:2379"]
+    ports: ["${PUBLISH_ADDRESS:-}:32379:2379"]
     volumes: ["c:/var/lib/raftkv"]
 
 volumes:
