@@ -33,12 +33,25 @@ class Finding:
     problem: str
     advice: str
     """What the operator should do."""
+    display: str = ""
+    """Replaces `problem`, which scripts may read, at a terminal and on the dashboard."""
+
+    @property
+    def text(self) -> str:
+        """The problem, for people."""
+        return self.display or self.problem
 
 
 MAX_LAG_ENTRIES: Final = 5000
 """etcd rejects writes when a member has so many entries to apply. The indexes of two members are never read at the same time, so a
 smaller bound would report members of a busy cluster that are not behind.
 """
+_LATENCY_NAMES: Final = {
+    "slow-disk": "fsync latency",
+    "busy-loop": "event loop lag",
+    "slow-commit": "backend commit latency",
+    "slow-network": "peer round-trip time",
+}
 MAX_CLOCK_SKEW_S: Final = 1.0
 MAX_QUOTA_SHARE: Final = 0.8
 MIN_FREE_BYTES: Final = 2**30
@@ -350,5 +363,6 @@ def slow(subject: str, check: str, what: str, p99_s: float, *, bound_s: float, a
         check=check,
         subject=subject,
         problem=f"1 in 100 {what} takes {took}; expected: below {bound_s * 1000:.0f} ms",
+        display=f"p99 {_LATENCY_NAMES[check]} is {took}; expected: below {bound_s * 1000:.0f} ms",
         advice=advice,
     )

@@ -49,14 +49,14 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: 1 in 100 {{ $labels.grpc_method }} takes {{ $value }} s"
+          summary: "{{ $labels.instance }}: p99 latency of {{ $labels.grpc_method }} is {{ $value }} s"
           description: Check sync times, round trips and the lag of the event loop.
       - alert: RaftkvSlowDisk
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*etcd.*"}[5m])) > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: 1 in 100 syncs takes {{ $value }} s"
+          summary: "{{ $labels.instance }}: p99 fsync latency is {{ $value }} s"
           description: Use a dedicated disk. A slow leader increases latency, slow followers reduce availability.
       - alert: RaftkvSlowNetwork
         expr: histogram_quantile(0.99, rate(etcd_network_peer_round_trip_time_seconds_bucket{job=~".*etcd.*"}[5m])) > 0.15

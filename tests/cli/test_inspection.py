@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.health_rules import check_disk
 from raftkv.pb import rpc
-from raftkv_cli.commands.doctor import diagnose
+from raftkv_cli.commands.doctor import diagnose, wrapped
 from raftkv_cli.commands.member_watch import differences
 from raftkv_cli.commands.top import CounterRates
 from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
@@ -80,6 +81,12 @@ def test_a_leader_that_is_far_from_a_quorum_gets_a_note(leader, far_s, noted):
     for finding in findings:
         assert finding.severity.value == "note"
         assert "n1 and n2 with a higher --leader-priority" in finding.advice
+
+
+def test_a_terminal_shows_p99_and_scripts_get_the_released_text():
+    (finding,) = check_disk("n1", 0.5)
+    assert "p99 fsync latency is up to 500 ms" in next(wrapped([finding], 200))
+    assert finding.problem.startswith("1 in 100 synced writes takes up to 500 ms")
 
 
 def test_unreadable_facts_are_reported() -> None:

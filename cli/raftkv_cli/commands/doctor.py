@@ -92,7 +92,7 @@ def wrapped(findings: list[Finding], width: int) -> Iterator[str]:
     groups: dict[tuple[Severity, str, str], dict[str, list[str]]] = {}
     for finding in findings:
         problems = groups.setdefault((finding.severity, finding.check, finding.advice), {})
-        problems.setdefault(finding.problem, []).append(finding.subject)
+        problems.setdefault(finding.text, []).append(finding.subject)
 
     def wrap(text: str, first: str, rest: str) -> list[str]:
         return textwrap.wrap(

@@ -25,7 +25,7 @@ def findings(cluster: Json) -> list[Json]:
             "severity": SEVERITIES[finding.severity],
             "check": finding.check,
             "subject": finding.subject,
-            "text": finding.problem,
+            "text": finding.text,
             "advice": finding.advice,
         }
         for finding in found
@@ -91,6 +91,6 @@ def _latencies(member: Json, name: str) -> Iterator[Finding]:
         (health_rules.check_network, "round_trip", None),
     ):
         yield from list(check(name, since_start.get(what, 0.0))) or [
-            replace(finding, problem=f"in the last seconds, {finding.problem}")
+            replace(finding, display=f"in the last seconds, {finding.text}")
             for finding in check(name, (recent_ms or 0.0) / 1000)
         ]
