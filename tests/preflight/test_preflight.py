@@ -8,6 +8,7 @@ import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -100,9 +101,13 @@ def test_older_drivers_are_queried_for_fewer_fields(tmp_path: Path) -> None:
     assert (found.passed, found.text) == (False, "GPU 0: 7 uncorrected memory errors")
 
 
-def test_too_few_gpus_fail() -> None:
-    (needed,) = parse_checks("gpu:8")
-    assert isinstance(needed, GpuCheck)
+def test_too_few_gpus_fail(tmp_path: Path) -> None:
+    one_gpu = nvidia_smi(tmp_path, GOOD).command
+    assert GpuCheck(2, command=one_gpu).run() == CheckResult("gpu:2", passed=False, text="1 of 2 GPUs")
+    assert GpuCheck(1, command=one_gpu).run().passed
+
+
+def test_a_machine_without_nvidia_smi_fails_only_if_it_needs_gpus() -> None:
     nobody = GpuCheck(8, command=["no-such-program"])
     assert nobody.run() == CheckResult("gpu:8", passed=False, text="0 of 8 GPUs: nvidia-smi is not installed")
     assert GpuCheck(command=["no-such-program"]).run().passed
@@ -198,6 +203,14 @@ class Stuck:
 
 
 async def test_a_stuck_check_does_not_delay_the_others() -> None:
+    go = threading.Event()
+    releasing = SimpleNamespace(
+        name="releasing", timeout_s=30.0, run=lambda: go.set() or CheckResult("releasing", passed=True, text="")
+    )
+    assert failures(await run_checks([Stuck(go, timeout_s=30.0), releasing])) == []
+
+
+async def test_a_stuck_check_fails_after_its_timeout() -> None:
     go = threading.Event()
     checks: list[Check] = [Stuck(go), CommandCheck(["true"])]
     findings = await run_checks(checks, grace_s=0.01)
