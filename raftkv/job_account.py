@@ -11,6 +11,7 @@ from raftkv.round_end.record import changed, sentence
 
 STATE_NAMES = {number: name.lower() for name, number in pb.JobState.Kind.items()}
 MAX_NAMED = 8
+RERUN_ADVICE = "With --rdzv-conf rerun=true, a launch after a success or failure runs the same command again"
 _OWN_STORE_TIMEOUT = re.compile(
     r"waiting for clients|timed out after \S+ while trying to connect to \((127\.0\.0\.1|localhost),"
 )
@@ -158,10 +159,10 @@ def own_stores(status: pb.JobStatus) -> Iterator[Finding]:
 def has_run_nothing(job: str, ended_s: float | None, now: float) -> str:
     """For an agent that exits with an outcome in which it had no part. `ended_s`: the seconds since the job's end, if known."""
     if ended_s is None:
-        return f"this agent has run nothing, because job {job} has already ended"
+        return f"this agent has run nothing, because job {job} has already ended. {RERUN_ADVICE}"
     ended = datetime.fromtimestamp(now - ended_s, UTC).astimezone()
     ago = timedelta(seconds=round(ended_s))
-    return f"this agent has run nothing, because job {job} ended at {ended:%Y-%m-%d %H:%M:%S %Z} ({ago} ago)"
+    return f"this agent has run nothing, because job {job} ended at {ended:%Y-%m-%d %H:%M:%S %Z} ({ago} ago). {RERUN_ADVICE}"
 
 
 def nodes_needed(status: pb.JobStatus) -> int:

@@ -32,6 +32,8 @@ SAME_SIZES = ("all_reduce", "broadcast", "reduce", "all_gather")
 MESSAGES = frozenset(
     ("isend", "irecv", "batch_isend_irecv", "send_object_list", "recv_object_list", "recv_forward", "recv_backward")
 )
+WAITS = frozenset(("wait", "is_completed"))
+"""The methods of an asynchronous collective. They have no frames of their own."""
 
 
 class Collectives:
@@ -58,6 +60,10 @@ class Collectives:
             reading["activity"] = "MESSAGE" if "MESSAGE" in found else found[0]
             reading["on_host"] = not self._activities.ON_HOST.isdisjoint(found)
             reading["blocked"] = in_torch or "MESSAGE" in found
+        elif code is not None:
+            in_waiting_file = any(each in code.co_filename for each in self._activities.WAITING_FILES)
+            reading["may_wait"] = in_waiting_file or not WAITS.isdisjoint(code.co_names)
+        reading["initializing"] = any(_is_initialization(each) for each, _ in calls)
         c10d = sys.modules.get("torch.distributed.distributed_c10d")
         if not hasattr(c10d, "_default_pg_init_method"):  # it is still being imported
             return reading
@@ -93,6 +99,7 @@ class Collectives:
             if size > 1 and len(groups) < MAX_GROUPS:
                 counts_sends = is_gloo and self._uses_messages
                 groups[name] = {"name": str(name), "size": size, "sequence": sequence, "counts_sends": counts_sends}
+                groups[name]["gloo"] = is_gloo
                 if ranks := c10d._world.pg_group_ranks.get(group):  # an older `split_group` gives all its groups one name
                     groups[name]["lowest_rank"] = min(ranks)
         if groups:
@@ -141,6 +148,10 @@ class Collectives:
                 self._checked.add(key)
                 self._uses_messages |= _names_messages(code, nested=is_own)
         return (own or innermost)[-MAX_TEXT:].encode(errors="replace").decode()
+
+
+def _is_initialization(code: "CodeType") -> bool:
+    return code.co_name == "init_process_group" and code.co_filename.endswith("distributed_c10d.py")
 
 
 def _is_main_thread_runnable() -> bool:

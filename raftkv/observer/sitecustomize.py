@@ -297,7 +297,7 @@ class _Observer:
 
     def _reader(self) -> "Any":
         if self._collectives is None:
-            self._collectives = _loaded("collectives").Collectives(_is_library, _loaded("activities"))
+            self._collectives = _loaded("collectives").Collectives(is_library, _loaded("activities"))
         return self._collectives
 
     def _read_collectives(self, calls: "Calls", *, recorder: bool) -> str:
@@ -409,13 +409,14 @@ def _place(error: BaseException) -> "tuple[str, str]":
         code = trace.tb_frame.f_code
         file = code.co_filename
         innermost = f"{file.rpartition(os.sep)[2]}:{trace.tb_lineno} in {code.co_name}"
-        if not _is_library(file):
+        if not is_library(file):
             own = innermost
         trace = trace.tb_next
     return own or innermost, file
 
 
-def _is_library(file: str) -> bool:
+def is_library(file: str) -> bool:
+    """Whether a file belongs to Python, an installed package or raftkv."""
     return "-packages/" in file or file.startswith(LIBRARIES)
 
 

@@ -135,7 +135,7 @@ class JobSettings(_message.Message):
     def __init__(self, min_nodes: _Optional[int] = ..., max_nodes: _Optional[int] = ..., last_call_ms: _Optional[int] = ..., gather_timeout_ms: _Optional[int] = ..., max_restarts: _Optional[int] = ..., max_rounds_without_progress: _Optional[int] = ..., max_node_failures: _Optional[int] = ..., cool_down_ms: _Optional[int] = ..., rank_order: _Optional[_Union[RankOrder, str]] = ..., keep_checkpoints: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., hang_factor: _Optional[int] = ..., restart_hung: _Optional[bool] = ..., startup_timeout_ms: _Optional[int] = ..., restore_timeout_ms: _Optional[int] = ..., save_timeout_ms: _Optional[int] = ..., stop_timeout_ms: _Optional[int] = ..., grow_interval_ms: _Optional[int] = ..., same_program: _Optional[bool] = ..., node_multiple: _Optional[int] = ..., hang_factor_thousandths: _Optional[int] = ..., common_shards: _Optional[bool] = ...) -> None: ...
 
 class JoinRequest(_message.Message):
-    __slots__ = ("job", "node", "incarnation", "lease", "after_token", "settings", "address", "data", "segments", "slot", "failure", "failed_at_ms", "more_settings", "machine", "temporary_name", "program", "has_unverified", "keep_paused", "local_world_size", "role", "command", "reopen", "attempt", "error", "error_on_all_workers", "link", "loopback", "submission", "script", "facts")
+    __slots__ = ("job", "node", "incarnation", "lease", "after_token", "settings", "address", "data", "segments", "slot", "failure", "failed_at_ms", "more_settings", "machine", "temporary_name", "program", "has_unverified", "keep_paused", "local_world_size", "role", "command", "reopen", "attempt", "error", "error_on_all_workers", "link", "loopback", "submission", "script", "facts", "rerun")
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
@@ -166,6 +166,7 @@ class JoinRequest(_message.Message):
     SUBMISSION_FIELD_NUMBER: _ClassVar[int]
     SCRIPT_FIELD_NUMBER: _ClassVar[int]
     FACTS_FIELD_NUMBER: _ClassVar[int]
+    RERUN_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     incarnation: str
@@ -196,7 +197,8 @@ class JoinRequest(_message.Message):
     submission: str
     script: str
     facts: Failure
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., lease: _Optional[int] = ..., after_token: _Optional[int] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., address: _Optional[str] = ..., data: _Optional[str] = ..., segments: _Optional[_Iterable[str]] = ..., slot: _Optional[int] = ..., failure: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., more_settings: _Optional[_Union[JobSettings, _Mapping]] = ..., machine: _Optional[str] = ..., temporary_name: _Optional[bool] = ..., program: _Optional[str] = ..., has_unverified: _Optional[bool] = ..., keep_paused: _Optional[bool] = ..., local_world_size: _Optional[int] = ..., role: _Optional[str] = ..., command: _Optional[str] = ..., reopen: _Optional[bool] = ..., attempt: _Optional[_Union[Attempt, _Mapping]] = ..., error: _Optional[str] = ..., error_on_all_workers: _Optional[bool] = ..., link: _Optional[str] = ..., loopback: _Optional[str] = ..., submission: _Optional[str] = ..., script: _Optional[str] = ..., facts: _Optional[_Union[Failure, _Mapping]] = ...) -> None: ...
+    rerun: bool
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., lease: _Optional[int] = ..., after_token: _Optional[int] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., address: _Optional[str] = ..., data: _Optional[str] = ..., segments: _Optional[_Iterable[str]] = ..., slot: _Optional[int] = ..., failure: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., more_settings: _Optional[_Union[JobSettings, _Mapping]] = ..., machine: _Optional[str] = ..., temporary_name: _Optional[bool] = ..., program: _Optional[str] = ..., has_unverified: _Optional[bool] = ..., keep_paused: _Optional[bool] = ..., local_world_size: _Optional[int] = ..., role: _Optional[str] = ..., command: _Optional[str] = ..., reopen: _Optional[bool] = ..., attempt: _Optional[_Union[Attempt, _Mapping]] = ..., error: _Optional[str] = ..., error_on_all_workers: _Optional[bool] = ..., link: _Optional[str] = ..., loopback: _Optional[str] = ..., submission: _Optional[str] = ..., script: _Optional[str] = ..., facts: _Optional[_Union[Failure, _Mapping]] = ..., rerun: _Optional[bool] = ...) -> None: ...
 
 class Failure(_message.Message):
     __slots__ = ("rank", "evidence", "exit_code", "gave_up")
@@ -314,7 +316,7 @@ class End(_message.Message):
     def __init__(self, kind: _Optional[_Union[End.Kind, str]] = ..., time_ms: _Optional[int] = ..., node: _Optional[str] = ..., machine: _Optional[str] = ..., rank: _Optional[int] = ..., evidence: _Optional[_Union[Evidence, str]] = ..., exit_code: _Optional[int] = ..., counted_node: _Optional[str] = ..., counted_machine: _Optional[str] = ..., limit: _Optional[_Union[End.Limit, _Mapping]] = ..., text: _Optional[str] = ..., on_all_workers: _Optional[bool] = ..., others: _Optional[_Iterable[_Union[End, _Mapping]]] = ..., more_others: _Optional[bool] = ..., consequence: _Optional[_Union[End, _Mapping]] = ..., wait: _Optional[str] = ..., missing: _Optional[_Iterable[str]] = ..., more_missing: _Optional[bool] = ..., reopened: _Optional[bool] = ..., gave_up: _Optional[bool] = ..., wait_facts: _Optional[_Union[Wait, _Mapping]] = ..., after_notice: _Optional[bool] = ..., newcomer: _Optional[str] = ...) -> None: ...
 
 class Wait(_message.Message):
-    __slots__ = ("ranks", "nodes", "machine", "suspects", "place", "still_ms", "timed_out", "stood_still", "busy_nodes", "overdue_node", "overdue_rank")
+    __slots__ = ("ranks", "nodes", "machine", "suspects", "place", "still_ms", "timed_out", "stood_still", "busy_nodes", "overdue_node", "overdue_rank", "activity", "pending_node")
     RANKS_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
     MACHINE_FIELD_NUMBER: _ClassVar[int]
@@ -326,6 +328,8 @@ class Wait(_message.Message):
     BUSY_NODES_FIELD_NUMBER: _ClassVar[int]
     OVERDUE_NODE_FIELD_NUMBER: _ClassVar[int]
     OVERDUE_RANK_FIELD_NUMBER: _ClassVar[int]
+    ACTIVITY_FIELD_NUMBER: _ClassVar[int]
+    PENDING_NODE_FIELD_NUMBER: _ClassVar[int]
     ranks: _containers.RepeatedScalarFieldContainer[int]
     nodes: _containers.RepeatedScalarFieldContainer[str]
     machine: str
@@ -337,7 +341,9 @@ class Wait(_message.Message):
     busy_nodes: _containers.RepeatedScalarFieldContainer[str]
     overdue_node: str
     overdue_rank: int
-    def __init__(self, ranks: _Optional[_Iterable[int]] = ..., nodes: _Optional[_Iterable[str]] = ..., machine: _Optional[str] = ..., suspects: _Optional[bool] = ..., place: _Optional[str] = ..., still_ms: _Optional[int] = ..., timed_out: _Optional[bool] = ..., stood_still: _Optional[bool] = ..., busy_nodes: _Optional[_Iterable[str]] = ..., overdue_node: _Optional[str] = ..., overdue_rank: _Optional[int] = ...) -> None: ...
+    activity: WorkerReading.Activity
+    pending_node: str
+    def __init__(self, ranks: _Optional[_Iterable[int]] = ..., nodes: _Optional[_Iterable[str]] = ..., machine: _Optional[str] = ..., suspects: _Optional[bool] = ..., place: _Optional[str] = ..., still_ms: _Optional[int] = ..., timed_out: _Optional[bool] = ..., stood_still: _Optional[bool] = ..., busy_nodes: _Optional[_Iterable[str]] = ..., overdue_node: _Optional[str] = ..., overdue_rank: _Optional[int] = ..., activity: _Optional[_Union[WorkerReading.Activity, str]] = ..., pending_node: _Optional[str] = ...) -> None: ...
 
 class LinkTest(_message.Message):
     __slots__ = ("node", "link", "error")
@@ -456,7 +462,7 @@ class Readings(_message.Message):
     def __init__(self, host: _Optional[str] = ..., workers: _Optional[_Iterable[_Union[WorkerReading, _Mapping]]] = ..., final: _Optional[bool] = ..., overdue: _Optional[bool] = ...) -> None: ...
 
 class WorkerReading(_message.Message):
-    __slots__ = ("rank", "state", "place", "groups", "current", "blocked", "gave_up", "may_send", "on_device", "still_ms", "pause", "activity", "on_host", "pid", "stood_still", "steady")
+    __slots__ = ("rank", "state", "place", "groups", "current", "blocked", "gave_up", "may_send", "on_device", "still_ms", "pause", "activity", "on_host", "pid", "stood_still", "steady", "initializing", "may_wait", "moving")
     class State(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         UNKNOWN: _ClassVar[WorkerReading.State]
@@ -524,6 +530,9 @@ class WorkerReading(_message.Message):
     PID_FIELD_NUMBER: _ClassVar[int]
     STOOD_STILL_FIELD_NUMBER: _ClassVar[int]
     STEADY_FIELD_NUMBER: _ClassVar[int]
+    INITIALIZING_FIELD_NUMBER: _ClassVar[int]
+    MAY_WAIT_FIELD_NUMBER: _ClassVar[int]
+    MOVING_FIELD_NUMBER: _ClassVar[int]
     rank: int
     state: WorkerReading.State
     place: str
@@ -540,10 +549,13 @@ class WorkerReading(_message.Message):
     pid: int
     stood_still: bool
     steady: bool
-    def __init__(self, rank: _Optional[int] = ..., state: _Optional[_Union[WorkerReading.State, str]] = ..., place: _Optional[str] = ..., groups: _Optional[_Iterable[_Union[GroupReading, _Mapping]]] = ..., current: _Optional[bool] = ..., blocked: _Optional[bool] = ..., gave_up: _Optional[bool] = ..., may_send: _Optional[bool] = ..., on_device: _Optional[bool] = ..., still_ms: _Optional[int] = ..., pause: _Optional[_Union[WorkerReading.Pause, _Mapping]] = ..., activity: _Optional[_Union[WorkerReading.Activity, str]] = ..., on_host: _Optional[bool] = ..., pid: _Optional[int] = ..., stood_still: _Optional[bool] = ..., steady: _Optional[bool] = ...) -> None: ...
+    initializing: bool
+    may_wait: bool
+    moving: bool
+    def __init__(self, rank: _Optional[int] = ..., state: _Optional[_Union[WorkerReading.State, str]] = ..., place: _Optional[str] = ..., groups: _Optional[_Iterable[_Union[GroupReading, _Mapping]]] = ..., current: _Optional[bool] = ..., blocked: _Optional[bool] = ..., gave_up: _Optional[bool] = ..., may_send: _Optional[bool] = ..., on_device: _Optional[bool] = ..., still_ms: _Optional[int] = ..., pause: _Optional[_Union[WorkerReading.Pause, _Mapping]] = ..., activity: _Optional[_Union[WorkerReading.Activity, str]] = ..., on_host: _Optional[bool] = ..., pid: _Optional[int] = ..., stood_still: _Optional[bool] = ..., steady: _Optional[bool] = ..., initializing: _Optional[bool] = ..., may_wait: _Optional[bool] = ..., moving: _Optional[bool] = ...) -> None: ...
 
 class GroupReading(_message.Message):
-    __slots__ = ("name", "size", "sequence", "collectives", "operation", "counts_sends", "lowest_rank", "repeats")
+    __slots__ = ("name", "size", "sequence", "collectives", "operation", "counts_sends", "lowest_rank", "repeats", "gloo")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SIZE_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
@@ -552,6 +564,7 @@ class GroupReading(_message.Message):
     COUNTS_SENDS_FIELD_NUMBER: _ClassVar[int]
     LOWEST_RANK_FIELD_NUMBER: _ClassVar[int]
     REPEATS_FIELD_NUMBER: _ClassVar[int]
+    GLOO_FIELD_NUMBER: _ClassVar[int]
     name: str
     size: int
     sequence: int
@@ -560,7 +573,8 @@ class GroupReading(_message.Message):
     counts_sends: bool
     lowest_rank: int
     repeats: int
-    def __init__(self, name: _Optional[str] = ..., size: _Optional[int] = ..., sequence: _Optional[int] = ..., collectives: _Optional[int] = ..., operation: _Optional[str] = ..., counts_sends: _Optional[bool] = ..., lowest_rank: _Optional[int] = ..., repeats: _Optional[int] = ...) -> None: ...
+    gloo: bool
+    def __init__(self, name: _Optional[str] = ..., size: _Optional[int] = ..., sequence: _Optional[int] = ..., collectives: _Optional[int] = ..., operation: _Optional[str] = ..., counts_sends: _Optional[bool] = ..., lowest_rank: _Optional[int] = ..., repeats: _Optional[int] = ..., gloo: _Optional[bool] = ...) -> None: ...
 
 class CloseRequest(_message.Message):
     __slots__ = ("job", "outcome", "reason", "max_hangs")
@@ -1330,7 +1344,7 @@ class MachinesRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class MachineFailures(_message.Message):
-    __slots__ = ("machine", "rounds", "deaths", "jobs", "last_ms", "last_job", "last_cause")
+    __slots__ = ("machine", "rounds", "deaths", "jobs", "last_ms", "last_job", "last_cause", "signals", "crashed_jobs")
     MACHINE_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_FIELD_NUMBER: _ClassVar[int]
     DEATHS_FIELD_NUMBER: _ClassVar[int]
@@ -1338,6 +1352,8 @@ class MachineFailures(_message.Message):
     LAST_MS_FIELD_NUMBER: _ClassVar[int]
     LAST_JOB_FIELD_NUMBER: _ClassVar[int]
     LAST_CAUSE_FIELD_NUMBER: _ClassVar[int]
+    SIGNALS_FIELD_NUMBER: _ClassVar[int]
+    CRASHED_JOBS_FIELD_NUMBER: _ClassVar[int]
     machine: str
     rounds: int
     deaths: int
@@ -1345,7 +1361,9 @@ class MachineFailures(_message.Message):
     last_ms: int
     last_job: str
     last_cause: str
-    def __init__(self, machine: _Optional[str] = ..., rounds: _Optional[int] = ..., deaths: _Optional[int] = ..., jobs: _Optional[int] = ..., last_ms: _Optional[int] = ..., last_job: _Optional[str] = ..., last_cause: _Optional[str] = ...) -> None: ...
+    signals: int
+    crashed_jobs: int
+    def __init__(self, machine: _Optional[str] = ..., rounds: _Optional[int] = ..., deaths: _Optional[int] = ..., jobs: _Optional[int] = ..., last_ms: _Optional[int] = ..., last_job: _Optional[str] = ..., last_cause: _Optional[str] = ..., signals: _Optional[int] = ..., crashed_jobs: _Optional[int] = ...) -> None: ...
 
 class MachinesResponse(_message.Message):
     __slots__ = ("header", "machines")
@@ -1378,7 +1396,7 @@ class StepMemory(_message.Message):
     def __init__(self, step_seconds: _Optional[float] = ..., work_seconds: _Optional[float] = ..., usual_seconds: _Optional[float] = ...) -> None: ...
 
 class HeartbeatRequest(_message.Message):
-    __slots__ = ("job", "node", "token", "worker", "workers", "step", "step_seconds", "work_seconds", "paused", "memory", "section", "stack", "in_collective", "still_seconds", "sent_at_us")
+    __slots__ = ("job", "node", "token", "worker", "workers", "step", "step_seconds", "work_seconds", "paused", "memory", "section", "stack", "in_collective", "still_seconds", "sent_at_us", "may_wait_for_device")
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -1394,6 +1412,7 @@ class HeartbeatRequest(_message.Message):
     IN_COLLECTIVE_FIELD_NUMBER: _ClassVar[int]
     STILL_SECONDS_FIELD_NUMBER: _ClassVar[int]
     SENT_AT_US_FIELD_NUMBER: _ClassVar[int]
+    MAY_WAIT_FOR_DEVICE_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     token: int
@@ -1409,7 +1428,8 @@ class HeartbeatRequest(_message.Message):
     in_collective: bool
     still_seconds: float
     sent_at_us: int
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ..., step: _Optional[int] = ..., step_seconds: _Optional[float] = ..., work_seconds: _Optional[float] = ..., paused: _Optional[bool] = ..., memory: _Optional[_Union[StepMemory, _Mapping]] = ..., section: _Optional[_Union[Section, str]] = ..., stack: _Optional[str] = ..., in_collective: _Optional[bool] = ..., still_seconds: _Optional[float] = ..., sent_at_us: _Optional[int] = ...) -> None: ...
+    may_wait_for_device: bool
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ..., step: _Optional[int] = ..., step_seconds: _Optional[float] = ..., work_seconds: _Optional[float] = ..., paused: _Optional[bool] = ..., memory: _Optional[_Union[StepMemory, _Mapping]] = ..., section: _Optional[_Union[Section, str]] = ..., stack: _Optional[str] = ..., in_collective: _Optional[bool] = ..., still_seconds: _Optional[float] = ..., sent_at_us: _Optional[int] = ..., may_wait_for_device: _Optional[bool] = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
     __slots__ = ("again_ms", "memory", "relative_score", "individual_score", "send_stack")
@@ -1639,7 +1659,7 @@ class JobGoodput(_message.Message):
     def __init__(self, job: _Optional[str] = ..., goodput: _Optional[_Union[Goodput, _Mapping]] = ...) -> None: ...
 
 class JobHang(_message.Message):
-    __slots__ = ("job", "token", "hang", "stacks", "suspects")
+    __slots__ = ("job", "token", "hang", "stacks", "suspects", "doubtful_nodes")
     class Suspect(_message.Message):
         __slots__ = ("rank", "worker")
         RANK_FIELD_NUMBER: _ClassVar[int]
@@ -1652,12 +1672,14 @@ class JobHang(_message.Message):
     HANG_FIELD_NUMBER: _ClassVar[int]
     STACKS_FIELD_NUMBER: _ClassVar[int]
     SUSPECTS_FIELD_NUMBER: _ClassVar[int]
+    DOUBTFUL_NODES_FIELD_NUMBER: _ClassVar[int]
     job: str
     token: int
     hang: Hang
     stacks: _containers.RepeatedCompositeFieldContainer[Stack]
     suspects: _containers.RepeatedCompositeFieldContainer[JobHang.Suspect]
-    def __init__(self, job: _Optional[str] = ..., token: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., stacks: _Optional[_Iterable[_Union[Stack, _Mapping]]] = ..., suspects: _Optional[_Iterable[_Union[JobHang.Suspect, _Mapping]]] = ...) -> None: ...
+    doubtful_nodes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, job: _Optional[str] = ..., token: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., stacks: _Optional[_Iterable[_Union[Stack, _Mapping]]] = ..., suspects: _Optional[_Iterable[_Union[JobHang.Suspect, _Mapping]]] = ..., doubtful_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class JobTimer(_message.Message):
     __slots__ = ("job", "kind", "subject", "number")

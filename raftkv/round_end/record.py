@@ -86,6 +86,16 @@ def changed(end: End, **fields: Any) -> End:
     return End(**{field.name: value for field, value in end.ListFields()} | fields)
 
 
+def error_identity(error: str) -> str:
+    """What ranks with the same error share. `error`: `KIND: MESSAGE (PLACE)`.
+
+    The message of torch's OutOfMemoryError has the sizes and processes of one device, so only its place counts.
+    """
+    if error.startswith("OutOfMemoryError: ") and error.endswith(")"):
+        return f"OutOfMemoryError ({error.rpartition(' (')[2]}"
+    return error
+
+
 def row_of(message: Message) -> dict[str, Any]:
     """For JSON; the message's constructor reads it. Unlike that of protobuf's own encoder, the form is the same in all its versions."""
     row: dict[str, Any] = {}

@@ -196,6 +196,40 @@ def evaluates_and_uploads():
     save(9 * (RANK == 0))
 
 
+def uploads_after_a_monitored_barrier():
+    """Without a pause in the barrier, a poll rarely sees it."""
+    dist.monitored_barrier(dist.new_group(backend="gloo"))
+    save(9 * (RANK == 0))
+
+
+def trains():
+    for _ in range(40):
+        reduce()
+        save(0.1)
+
+
+def prepares_data():
+    while RANK == 0:
+        save(0.3)
+        save(0.3)
+    dist.barrier()
+
+
+def waits_for_the_end():
+    while RANK >= 2 and not Path("end").exists():
+        save(0.05)
+
+
+def is_late_for_its_group():
+    """It has waited before `init_process_group`."""
+
+
+def exports():
+    time.sleep(0.6)
+    dist.destroy_process_group()
+    waits_for_the_end()
+
+
 def has_a_slow_rank():
     while True:
         save(0.5 * (RANK == 2))
@@ -291,6 +325,8 @@ if __name__ == "__main__":
     Path(f"started.{os.environ['RAFTKV_RESTARTS']}.{RANK}").touch()
     while len(list(Path().glob(f"started.{os.environ['RAFTKV_RESTARTS']}.*"))) < int(os.environ["WORLD_SIZE"]):
         time.sleep(0.02)  # the short timeout also holds for the creation of the group
+    if sys.argv[1] == "is_late_for_its_group":
+        waits_for_the_end()
     dist.init_process_group("gloo", timeout=timedelta(seconds=TIMEOUT_S))
     dist.barrier()
     if os.environ["RAFTKV_RESTARTS"] == "0":

@@ -13,11 +13,13 @@ import pytest
 import torch
 
 from raftkv.client import BlockingClient
+from raftkv.client.jobs.options import Options
 from raftkv.clock import unix_time
 from raftkv.observer.sitecustomize import RECORDER
+from raftkv.pb import rendezvous as pb
 from raftkv.torch._launch.failures import WorkerDiagnosis
 from raftkv.torch._launch.observers import Observation, Observers, Raised
-from raftkv.torch._launch.readings import Stillness
+from raftkv.torch._launch.readings import CollectiveReader, Stillness
 from raftkv.torch._launch.tracks import Track
 from tests.campaigns import campaign
 from tests.torch.agents import wait_until
@@ -168,6 +170,69 @@ def test_pipeline_that_may_move_under_nccl_is_not_steady(reading, stacks, is_ste
     for stack in stacks:
         stillness.add({0: Track().after(str(reading | {"stack": int(stack)}), 1.0)})
     assert bool(stillness.steady(3)) == is_steady
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize(
+    ("program", "note"),
+    [
+        ("is_late_for_its_group", rf"2 ranks wait in init_process_group for ranks? 2.* on {B}, which .* at hanging.py"),
+        ("exports", rf"not all workers have exited: .*ranks? 2.* on {B} ha\w+ destroyed"),
+    ],
+)
+def test_stall_outside_of_process_groups_gets_a_note_and_is_not_ended(on, program, note):
+    launchers = start(on, program, ours="standstill_timeout=1", TIMEOUT_S="600")
+    wait_until(lambda: launchers[1].said(f"raftkv: note: .*{note}"), launchers[1])
+    wait_until(lambda: on.job.status().state.kind == pb.JobState.STANDSTILL, launchers[1])
+    on.touch("end")
+    assert [each.wait() for each in launchers] == [0, 0]
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize(("program", "code"), [("uploads_after_a_monitored_barrier", 0), ("loader", 1)])
+def test_standstill_timeout_without_the_recorder_spares_an_upload_and_ends_a_hang_in_backward(on, program, code):
+    launchers = start(on, program, ours="standstill_timeout=4", TIMEOUT_S="600", **WITHOUT_RECORDER)
+    assert [each.wait() for each in launchers] == [code, code]
+
+
+def test_single_worker_that_trains_is_no_stall(on):
+    launcher = on.start(program=f"-m raftkv.preloaded {HERE / 'hanging.py'} trains", ours="standstill_after=1")
+    assert launcher.wait() == 0
+    assert not launcher.said("note: the collectives stand still")
+
+
+@pytest.mark.exhaustive
+def test_data_preparation_that_standstill_timeout_ends_counts_for_no_node(on):
+    launchers = start(on, "prepares_data", "--nnodes=2 --max-restarts=1", "standstill_timeout=4", TIMEOUT_S="600")
+    assert [each.wait() for each in launchers] == [0, 0]
+    end = on.job.history().rounds[0].end
+    assert (end.counted_node, end.wait_facts.ranks) == ("", [0])
+
+
+@pytest.mark.exhaustive
+def test_agent_names_the_node_that_keeps_standstill_timeout_from_working(on):
+    program = f"-m raftkv.preloaded {HERE / 'hanging.py'} chained"
+    first, _ = (
+        on.start(node, "--nnodes=2 --nproc-per-node=2", program=program, ours=f"standstill_after=1,{ours}", TIMEOUT_S="600")
+        for node, ours in (("a", "standstill_timeout=2"), ("b", "node=old"))
+    )
+    wait_until(lambda: first.said("standstill_timeout has no effect until node old reports it"), first)
+
+
+@pytest.mark.parametrize(("stacks", "is_moving"), [("1111111", False), ("1233333", False), ("1111211", True)])
+def test_rank_is_at_work_if_its_stack_has_changed_late_in_the_stall(stacks, is_moving):
+    track = Track()
+    for second, stack in enumerate(stacks, start=1):
+        track = track.after(str({"stack": int(stack)}), second)
+    assert track.is_moving == is_moving
+
+
+def test_another_rank_or_activity_at_the_same_line_gets_its_own_note(capfd):
+    reader = CollectiveReader(WorkerDiagnosis("h"), dict, Options({}))
+    for rank, activity in ((0, "SAVING"), (0, "SAVING"), (0, "FILE"), (2, "FILE")):
+        facts = pb.Wait(ranks=[rank], place="train.py:40 in main", activity=activity)
+        reader._log(pb.Standing(rules=9, standstill=f"{rank} {activity}", standstill_facts=facts))
+    assert re.findall("note: (.*)", capfd.readouterr().err) == ["0 SAVING", "0 FILE", "2 FILE"]
 
 
 def test_profile_names_the_slow_rank_and_its_place(on):

@@ -57,17 +57,27 @@ def test_world_before_a_reopening_leaves_no_place(on):
     assert on.start("c").wait() == 1
 
 
+@pytest.mark.sampled(3)
+@pytest.mark.parametrize(("ours", "code"), [("rerun=true,scheduler_job=7", 0), ("rerun=true", 0), ("rerun=true", 1)])
+def test_rerun_runs_a_job_that_has_ended_on_new_nodes(on, ours, code):
+    on.run("ab", "--nnodes=2", f"await 0a.ran; await 1b.ran; exit {code}", ours=ours)
+    on.run("cd", "--nnodes=2", ours=ours)
+    assert on.outcome() == f"0/2 exit {code}; 1/2 exit {code}; 0/2 exit 0; 1/2 exit 0"
+
+
 @pytest.mark.exhaustive
-def test_spare_that_is_still_importing_at_the_end_exits_with_0(on):
+@pytest.mark.parametrize("ours", ["", "rerun=true"])
+def test_spare_that_is_still_importing_at_the_end_exits_with_0(on, ours):
     (on.folder / "slow.py").write_text(
         "import os, time, torch\nos.mkdir('importing')\nwhile not os.path.exists('ended'): time.sleep(0.02)\n"
         "from torch.distributed.run import main\nmain()"
     )
-    spare = on.start("b", python=["slow.py"])
+    spare = on.start("b", python=["slow.py"], ours=ours)
     wait_until((on.folder / "importing").exists, spare)
     on.run("a")
     on.touch("ended")
     assert on.outcome() == "exit 0; 0/1 exit 0"
+    assert spare.said("has run nothing.* rerun=true")
 
 
 @pytest.mark.exhaustive

@@ -31,7 +31,8 @@ def nowhere():
 @pytest.mark.parametrize(
     ("option", "value", "said"),
     [
-        ("join_timout", "5", "has no option join_timout: write join_timeout"),
+        ("join_timout", "5", "has no option join_timout: did you mean join_timeout"),
+        ("restart", "true", "has no option restart: the options are "),
         ("zzz", "5", "has no option zzz: the options are ca_file, "),
         ("ttl", "soon", "ttl=soon: write a whole number"),
         ("join_timeout", "-1", "join_timeout=-1: write seconds"),

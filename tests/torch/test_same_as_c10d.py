@@ -129,7 +129,7 @@ def another_job_has_the_next_port_at_a_secondary_address(on):
 def misspelt_option(on):
     on.run(conf="join_timout=5")
     if on.backend != C10D:
-        assert on.launchers[0].log.read_text() == "raftkv: --rdzv-conf has no option join_timout: write join_timeout\n"
+        assert on.launchers[0].log.read_text() == "raftkv: --rdzv-conf has no option join_timout: did you mean join_timeout?\n"
 
 
 # --- failures

@@ -4,7 +4,7 @@ The agent, the relay and the tests of links get it with `channel_of(participant)
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from itertools import count
 
 from google.protobuf.message import Message
@@ -31,6 +31,8 @@ class NodeChannel:
         """By the loop's clock: since when the cluster has not responded to the lease's keepalives in time."""
         self.lease_id = 0
         """Of the node's last lease."""
+        self.is_rerun: Callable[[], Awaitable[bool]] | None = None
+        """Returns JoinRequest.rerun, before each try of the first join."""
         self._facts: pb.Failure | None = None
         self._reporting = asyncio.Lock()
         self._report_numbers = count(1)

@@ -240,6 +240,8 @@ class Participant:
         if request.script and request.attempt.step and not self._has_joined:  # the join of an edited script would be rejected
             await self._may_be_later_step(request, (await self._calls.call(LOOK, pb.LookRequest(job=self.job))).standing)
         while True:
+            if self._channel.is_rerun is not None and not self._has_joined:
+                request.rerun = await self._channel.is_rerun()
             request.lease = await self._hold_lease()
             sent_at = self._channel.opened_status_watch().revision
             try:
@@ -262,13 +264,18 @@ class Participant:
             if request.more_settings.node_multiple > 1 and response.standing.rules < 2:
                 await self.leave("node_multiple is not known")  # worlds of other sizes could not train
                 raise UnimplementedError("raftkv: node_multiple needs all members of the cluster to be upgraded")
-            if request.HasField("more_settings") and not response.standing.rules:
-                names = ", ".join(field.name for field, _ in request.more_settings.ListFields())
-                self._warn(f"{names}: no effect until all members of the cluster are upgraded")
+            self._warn_about_rules(request, response.standing.rules)
             has_to_resume = response.standing.cooling_down and response.standing.paused
             self._has_joined |= not has_to_resume
             self._channel.opened_status_watch().take_change(response, sent_at)
             return
+
+    def _warn_about_rules(self, request: pb.JoinRequest, rules: int) -> None:
+        names = [] if rules else [field.name for field, _ in request.more_settings.ListFields()]
+        if self._channel.is_rerun is not None and rules < 9:
+            names.append("rerun")
+        if names:
+            self._warn(f"{', '.join(names)}: no effect until all members of the cluster are upgraded")
 
     async def _may_be_later_step(self, request: pb.JoinRequest, status: pb.JobStatus) -> bool:
         """Whether to repeat a first join that has found the job ended. Adds to the request what the cluster needs to decide."""

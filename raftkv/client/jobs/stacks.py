@@ -1,9 +1,12 @@
 """The stack of a training loop, for the report of a hang."""
 
 import re
+import sys
 from collections.abc import Iterable
 
+from raftkv.observer.activities import ON_HOST, activities
 from raftkv.observer.frames import MAX_FRAMES, calls_of, stack_text
+from raftkv.observer.sitecustomize import is_library
 from raftkv.pb.rendezvous import Stack, WorkerProcess
 
 MAX_NAMED = 16
@@ -19,6 +22,14 @@ def stack_of(thread: int) -> tuple[str, bool]:
     codes = [code for code, _ in calls[:MAX_FRAMES]]
     waits = _WAITS_FOR_OTHERS.search(codes[0].co_filename) or any(code.co_name == "stop_at" for code in codes)
     return stack_text(calls), bool(waits)
+
+
+def may_wait_for_device(thread: int) -> bool:
+    """Whether a process group of torch has another backend than gloo, and a thread is not seen in work on the host. Calls no torch."""
+    world = getattr(sys.modules.get("torch.distributed.distributed_c10d"), "_world", None)
+    configs = list(getattr(world, "pg_backend_config", {}).values())  # such as `cpu:gloo,cuda:nccl`
+    on_device = any(not backend.endswith("gloo") for config in configs for backend in config.split(","))
+    return on_device and ON_HOST.isdisjoint(activities(calls_of(thread), is_library))
 
 
 def merge_stacks(stacks: Iterable[Stack]) -> list[Stack]:

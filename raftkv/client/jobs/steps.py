@@ -24,7 +24,7 @@ from raftkv.client.jobs.calls import (
     has_current_rules,
 )
 from raftkv.client.jobs.outbox import WAIT_S, Outbox, ends_in_order, outbox_of
-from raftkv.client.jobs.stacks import stack_of
+from raftkv.client.jobs.stacks import may_wait_for_device, stack_of
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import RaftKVError, RoundOverError
 from raftkv.pb import rendezvous as pb
@@ -271,6 +271,7 @@ class Steps:
             request.section, request.paused = pb.UNWATCHED, True
         elif self.scores.send_stack:
             request.stack, request.in_collective = stack_of(self._thread)
+            request.may_wait_for_device = may_wait_for_device(self._thread)
         try:
             async with self._sending:  # the last heartbeat must not overtake another one
                 if not stepped and not self._has_sections:

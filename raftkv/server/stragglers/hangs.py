@@ -8,7 +8,8 @@ Of the workers that stand still, the suspects are given by the first of these th
     a late heartbeat            it has stopped shortly before the limit
     the lowest step
 
-If none does, no worker is blamed.
+If none does, no worker is blamed. Nor is one that may be waiting for its device, while its heartbeats arrive: when a collective stalls on
+all GPUs, each rank stops at its next synchronization, such as a `loss.item()` that only rank 0 calls. Its node is named as doubtful.
 """
 
 from collections import Counter
@@ -31,11 +32,14 @@ def hang_of(heartbeats: JobHeartbeats, ranks: Mapping[str, int], now: float) -> 
     still_s, least_s = first.still_for(now), heartbeats.unexcused_for(first, now) / 2
     watched = [worker for worker in heartbeats.workers.values() if worker.section != UNWATCHED]
     still = list(dict.fromkeys([*heartbeats.hung, *(each for each in watched if each.still_for(now) > least_s)]))
-    suspects = next((some for some in _candidates(heartbeats, still, now) if 0 < len(some) < len(still)), [])
+    differing = [some for some in _candidates(heartbeats, still, now) if 0 < len(some) < len(still)]
+    certain = ([each for each in some if not each.may_wait_for_device or heartbeats.is_late(each, now)] for some in differing)
+    suspects = next((some for some in certain if some), [])
     blamed = list(dict.fromkeys(worker.node for worker in suspects))
     if first.section == STARTUP and not blamed and all(worker.in_collective for worker in still):
         heard = {node for node, _ in heartbeats.workers}
         blamed = [node for node in ranks if node not in heard]
+    doubtful = differing[0] if differing and not blamed else []
     hang = Hang(
         nodes=list(dict.fromkeys([*blamed, *(worker.node for worker in still)]))[:MAX_NAMED],
         suspects=min(len(blamed), MAX_NAMED),
@@ -46,7 +50,12 @@ def hang_of(heartbeats: JobHeartbeats, ranks: Mapping[str, int], now: float) -> 
         section=first.section,
     )
     named = [JobHang.Suspect(rank=ranks[worker.node], worker=worker.worker) for worker in suspects]
-    return JobHang(hang=hang, stacks=_stacks(list(dict.fromkeys([*suspects, *still])), ranks), suspects=named)
+    return JobHang(
+        hang=hang,
+        stacks=_stacks(list(dict.fromkeys([*suspects, *doubtful, *still])), ranks),
+        suspects=named,
+        doubtful_nodes=list(dict.fromkeys(worker.node for worker in doubtful))[:MAX_NAMED],
+    )
 
 
 def silent_startup(nodes: Sequence[str], still_s: float) -> JobHang:

@@ -168,6 +168,7 @@ class JobHeartbeats:
         if request.stack and len(self._stacks) < MAX_STACKS:
             self._stacks.setdefault(request.stack, request.stack)
         worker.stack, worker.in_collective = self._stacks.get(request.stack, ""), request.in_collective
+        worker.may_wait_for_device = request.may_wait_for_device
 
     def evaluate(self, settings: JobSettings, now: float, done: Container[str] = ()) -> None:
         """Drops the workers of nodes in `done`, and recomputes median, stragglers and hangs of the others."""

@@ -48,6 +48,7 @@ class WorkerHeartbeats:
         "_heartbeats",
         "in_collective",
         "last_heartbeat_at",
+        "may_wait_for_device",
         "node",
         "paused",
         "section",
@@ -71,6 +72,7 @@ class WorkerHeartbeats:
         self.stack = ""
         """Of its training thread, while a worker of the world is close to a time limit."""
         self.in_collective = False
+        self.may_wait_for_device = False
         self.step = first.step
         self.step_changed_at = now
         """The time at which its step or section last changed, as far as this leader knows."""

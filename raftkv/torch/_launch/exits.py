@@ -25,6 +25,7 @@ from raftkv.errors import (
     NodeUnfitError,
     RaftKVError,
 )
+from raftkv.job_account import RERUN_ADVICE
 from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.torch._launch.failures import WorkerFailure
@@ -98,7 +99,7 @@ class Exits:
             self.is_rejected = True
             text = (
                 f"job {status.job} {event} with another command or in another job of the scheduler, so this command has not run. "
-                "Give this run an --rdzv-id of its own"
+                f"Give this run an --rdzv-id of its own. {RERUN_ADVICE}"
             )
             raise without_traceback(RendezvousClosedError(text)) from None
 

@@ -19,6 +19,7 @@ from raftkv.job_account import printable
 from raftkv.observer.sitecustomize import STACK, shortened
 from raftkv.pb.rendezvous import Evidence, Failure
 from raftkv.round_end.compat import CONNECTION_ERROR, HANDLING
+from raftkv.round_end.record import error_identity
 from raftkv.torch._launch.observers import Observation, Observers, Raised
 
 POLL_S = 0.1
@@ -126,7 +127,8 @@ class WorkerDiagnosis:
         if not found:
             return None
         first = min(found, key=lambda each: (each.evidence, each.at))
-        on_all_workers = bool(first.error) and sum(each.error == first.error for each in found) == len(self._ranks)
+        alike = sum(error_identity(each.error) == error_identity(first.error) for each in found)
+        on_all_workers = bool(first.error) and alike == len(self._ranks)
         if on_all_workers and len(found) > 1:
             first = first._replace(summary=f"{first.summary}, like all {len(found)} ranks there")
         return first._replace(on_all_workers=on_all_workers)

@@ -18,6 +18,8 @@ from raftkv.client.jobs.participant import Participant, channel_of
 from raftkv.client.jobs.rendezvous import Rendezvous
 from raftkv.client.jobs.worlds import is_late_node
 from raftkv.errors import DeadlineExceededError
+from raftkv.job_account import RERUN_ADVICE
+from raftkv.pb import rendezvous as pb
 from raftkv.torch._launch.identity import is_whole_slurm_job, scheduler_job_of, submission
 
 LEFT_JOBS: set[str] = set()
@@ -38,8 +40,16 @@ async def belongs_to_run(client: Client, participant: Participant, parameters: R
             return await _began_before_end(client, join.job) or await _is_later_element(client, parameters, join.job)
     except TimeoutError:
         raise DeadlineExceededError(
-            "this agent has run nothing, and the cluster has not responded within join_timeout"
+            f"this agent has run nothing, and the cluster has not responded within join_timeout. {RERUN_ADVICE}"
         ) from None
+
+
+async def is_rerun(client: Client, job: str) -> bool:
+    """For rerun=true: whether the job had succeeded or failed before this process began. Raises RaftKVError."""
+    status = await client.rendezvous(job).status()
+    if status.rules < 9 or status.outcome not in {pb.SUCCEEDED, pb.FAILED}:
+        return False
+    return not await _began_before_end(client, job)
 
 
 async def _has_identity(job: Rendezvous, parameters: RendezvousParameters) -> bool:

@@ -3,6 +3,7 @@
 import os
 import socket
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from torch.distributed.elastic.rendezvous import RendezvousParameters
@@ -15,6 +16,7 @@ from raftkv.client.jobs.rendezvous import unique_node_name
 from raftkv.client.jobs.worker import UNVERIFIED
 from raftkv.pb import rendezvous as pb
 from raftkv.torch._launch.identity import is_whole_slurm_job, program_of, scheduler_job_of, submission
+from raftkv.torch._launch.late_nodes import is_rerun
 from raftkv.torch._launch.ranks import WorkerRanks
 from raftkv.torch._launch.rdzv_conf import label
 
@@ -58,6 +60,8 @@ def participation(
             workers=ranks.workers if len(ranks.role) <= MAX_ROLE else 0,
             role=ranks.role[:MAX_ROLE],
         )
+        if options["rerun"] and not options["embed"]:  # embedded members remember no earlier run
+            channel_of(participant).is_rerun = partial(is_rerun, client, parameters.run_id)
         join = channel_of(participant).join
         join.has_unverified = bool(os.environ.get(UNVERIFIED))
         if program is not None and attempt is not None:

@@ -19,6 +19,8 @@ from raftkv.pb import rendezvous as pb
 TORCHRUNS_DEFAULT = "none"
 """The --rdzv-id if none is given. Unrelated jobs would join each other under it."""
 KNOWN = frozenset(OPTIONS)
+CLOSE_MATCH = 0.8
+"""The similarity of a misspelt option. Unrelated ones that share `_timeout` reach 0.75."""
 BY_TORCH = frozenset({"timeout", "rank"})
 """Options that torch's launcher adds for other backends."""
 TORCHS_TIMEOUT = "900"
@@ -86,8 +88,8 @@ def check_names(given: Mapping[str, Any]) -> None:
     """Raises ConfigError for an unknown option, and names the options and variables that have no effect."""
     for name in given:
         if name not in KNOWN | BY_TORCH | IGNORED_C10D_OPTIONS:
-            near = get_close_matches(name, KNOWN, 1, 0.5)
-            hint = f"write {near[0]}" if near else f"the options are {', '.join(sorted(KNOWN))}"
+            near = get_close_matches(name.lower().replace("-", "_"), KNOWN, 1, CLOSE_MATCH)
+            hint = f"did you mean {near[0]}?" if near else f"the options are {', '.join(sorted(KNOWN))}"
             raise ConfigError(f"--rdzv-conf has no option {name}: {hint}")
     ignored = IGNORED_C10D_OPTIONS - {"is_host"} if Options(given, label)["embed"] else IGNORED_C10D_OPTIONS
     if without_effect := sorted(ignored.intersection(given)):

@@ -5,6 +5,7 @@
     after `standstill_timeout`          it reports them again, with the workers that have been at one place for that long
     after a failure without a cause     it reports them once more, before it stops its workers
 
+A node without counters reports too, because others may wait for it in `init_process_group`. It is never overdue.
 The polls also keep the last reading of a worker that aborts.
 """
 
@@ -21,7 +22,7 @@ from raftkv.clock import unix_time
 from raftkv.errors import RaftKVError
 from raftkv.job_account import printable
 from raftkv.log_line import log_line
-from raftkv.observer.sitecustomize import RECORDER
+from raftkv.observer.sitecustomize import RECORDER, STACK
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import WorkerReading
 from raftkv.round_end.compat import end_of, first_place
@@ -39,6 +40,8 @@ REPORT_S = 2.0
 MAX_LOGGED = 100
 WARN_S = 60.0
 """With standstill_timeout: how long the workers have to give their first readings, before the agent warns."""
+PENDING_S = 10.0
+"""How much later than this node the others may report standstill_timeout, before the agent warns."""
 
 
 class Stillness:
@@ -52,13 +55,17 @@ class Stillness:
         """The steady workers of the last report; None: there is none."""
         self.is_overdue = False
         """Whether the last report was after standstill_timeout."""
+        self.had_note = False
+        """Without counters: whether the job had a stall at the last report."""
+        self._progress: dict[int, dict[str, int] | str] = {}
         self._stacks: dict[int, int] = {}
         self._polls_at_place: dict[int, int] = {}
 
     def add(self, tracks: Mapping[int, Track]) -> None:
-        counters = {worker: each.counters for worker, each in tracks.items() if each.counters}
-        self.polls = self.polls + 1 if counters == self.counters else 0
-        self.counters = counters
+        progress = {worker: _progress(each) for worker, each in tracks.items() if _progress(each)}
+        self.polls = self.polls + 1 if progress == self._progress else 0
+        self._progress = progress
+        self.counters = {worker: each.counters for worker, each in tracks.items() if each.counters}
         for worker, track in tracks.items():
             has_stayed = track.stack == self._stacks.get(worker) and not _may_be_in_pipeline(track.reading)
             self._polls_at_place[worker] = self._polls_at_place[worker] + 1 if has_stayed else 0
@@ -67,6 +74,15 @@ class Stillness:
     def steady(self, polls: float) -> frozenset[int]:
         """The workers that have been at one place for this many polls."""
         return frozenset(worker for worker, count in self._polls_at_place.items() if count >= polls)
+
+
+def _progress(track: Track) -> dict[str, int] | str:
+    """A value that changes when a worker begins a collective, enters `init_process_group`, or destroys its groups."""
+    if track.reading.initializing:
+        return "initializing"
+    if track.reading.state == WorkerReading.DESTROYED:
+        return "destroyed"
+    return track.counters
 
 
 def _may_be_in_pipeline(reading: WorkerReading) -> bool:
@@ -104,12 +120,13 @@ class CollectiveReader:
             if self._stillness.token != world.token:
                 self._stillness = Stillness(world.token)
             self._log(status)
+            self._warn_about_pending_node(status)
             self._stillness.add(observers.poll())
             with suppress(RaftKVError, RuntimeError):  # an interpreter that exits starts no threads
-                await self._report_change(participant, self._stillness)
+                await self._report_change(participant, self._stillness, status)
         self._warn("without the diagnosis of workers, which needs Linux and diagnosis=cluster or local")
 
-    async def _report_change(self, participant: Participant, still: Stillness) -> None:
+    async def _report_change(self, participant: Participant, still: Stillness, status: pb.JobStatus) -> None:
         still_s = still.polls * self._poll_s
         is_overdue = still_s >= self._timeout_s
         steady = still.steady(self._timeout_s / self._poll_s) if is_overdue else frozenset()
@@ -117,15 +134,34 @@ class CollectiveReader:
             still.reported, still.is_overdue = None, False
             await _report(participant, still.token, pb.Readings())
         elif not still.counters:
-            if still_s >= WARN_S or (self._workers.observers is not None and self._workers.observers.lacks_any):
+            is_unobserved = self._workers.observers is not None and self._workers.observers.lacks_any
+            if still_s >= WARN_S or is_unobserved:
                 self._warn("while this node has no readings: torchrun must start Python itself, and that needs a process group")
+            # The first report may be hours older than the wait of the other nodes, so their note renews its places.
+            is_due = still.reported is None or (bool(status.standstill) and not still.had_note)
+            if status.rules >= 9 and still_s >= self._after_s and is_due and not is_unobserved:
+                still.had_note = bool(status.standstill)
+                await self._report_stall(participant, still, frozenset(), is_overdue=False)
         elif (is_overdue or still_s >= self._after_s) and (steady, is_overdue) != (still.reported, still.is_overdue):
-            readings = await asyncio.to_thread(self._read, final=False)
-            readings.overdue = is_overdue
-            for worker, reading in enumerate(readings.workers):
-                reading.steady = worker in steady
-            still.reported, still.is_overdue = steady, is_overdue
-            await _report(participant, still.token, readings)
+            await self._report_stall(participant, still, steady, is_overdue=is_overdue)
+
+    async def _report_stall(
+        self, participant: Participant, still: Stillness, steady: frozenset[int], *, is_overdue: bool
+    ) -> None:
+        # The recorder also has groups of one rank. Polls do not count those, so they would seem to stand still.
+        readings = await asyncio.to_thread(self._read, RECORDER if still.counters else STACK, final=False)
+        readings.overdue = is_overdue
+        for worker, reading in enumerate(readings.workers):
+            reading.steady = worker in steady
+            if not reading.groups:  # its track counts from the worker's start
+                reading.still_ms = round(1000 * still.polls * self._poll_s)
+        still.reported, still.is_overdue = steady, is_overdue
+        await _report(participant, still.token, readings)
+
+    def _warn_about_pending_node(self, status: pb.JobStatus) -> None:
+        node, still = printable(status.standstill_facts.pending_node), self._stillness
+        if node and still.is_overdue and still.polls * self._poll_s >= self._timeout_s + PENDING_S:
+            self._warn(f"until node {node} reports it too: its agent may be older than raftkv 0.7, or lack the option")
 
     def _warn(self, condition: str) -> None:
         if self._timeout_s < math.inf and condition not in self._logged:
@@ -149,7 +185,7 @@ class CollectiveReader:
         if status is None or world is None or status.rules < 7 or world.token == self._final_token:
             return
         self._final_token = world.token
-        readings = self._read(final=True)
+        readings = self._read(RECORDER, final=True)
         for each in readings.workers:
             if own is not None and own.gave_up and each.rank == own.rank:  # after standstill_timeout it still runs
                 each.state, each.gave_up = WorkerReading.LOST_PEER, True
@@ -162,22 +198,22 @@ class CollectiveReader:
         return self._private_places if has_verdict else ""
 
     def _log(self, status: pb.JobStatus) -> None:
-        """Names each place once, because a long save looks the same in each epoch."""
+        """Names each combination of ranks, place and activity once, because a long save looks the same in each epoch."""
         if not status.standstill or len(self._logged) >= MAX_LOGGED:
             return
         text = status.standstill
         if own := self.private_places(status):
             text += f"; on this node: {own}"
         facts = status.standstill_facts
-        key = (facts.place or f"{facts.ranks} {own}") if status.rules >= 8 else first_place(text)
+        key = f"{facts.ranks} {facts.place or own} {facts.activity}" if status.rules >= 8 else first_place(text)
         if key not in self._logged:
             self._logged.add(key)
             log_line(f"note: {printable(text)}")
 
-    def _read(self, *, final: bool) -> pb.Readings:
+    def _read(self, request: bytes, *, final: bool) -> pb.Readings:
         workers = self._workers
         readings = pb.Readings(host=workers.host, final=final)
-        seen = workers.observe(self._running(), SEARCH_S, RECORDER)
+        seen = workers.observe(self._running(), SEARCH_S, request)
         running, codes = self._running(), workers.exit_codes()
         seen |= workers.observe((), 0) if codes else {}  # the last words of those that have ended meanwhile
         tracks = {} if workers.observers is None else workers.observers.tracks()
@@ -227,6 +263,7 @@ def _of_track(track: Track) -> WorkerReading:
     reading = WorkerReading()
     reading.CopyFrom(track.reading)
     reading.still_ms = round(1000 * track.still_s)
+    reading.moving = track.is_moving
     if track.pause.length_s:
         reading.pause.place, reading.pause.length_ms = track.pause.place, round(1000 * track.pause.length_s)
         reading.pause.ended_ms = round(1000 * (track.read_at - track.pause.ended_at))

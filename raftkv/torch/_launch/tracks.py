@@ -33,6 +33,7 @@ class Track(NamedTuple):
     """The longest one that has ended within the last WAKING_MOVES moves."""
     moves: int = 0
     """Since that one."""
+    stack_changed_at: float = 0.0
 
     @property
     def counters(self) -> dict[str, int]:
@@ -42,6 +43,11 @@ class Track(NamedTuple):
     @property
     def still_s(self) -> float:
         return self.read_at - self.moved_at
+
+    @property
+    def is_moving(self) -> bool:
+        """As WorkerReading.moving. In the first half, a worker may still have been on its way into a hang."""
+        return self.stack_changed_at - self.moved_at > self.still_s / 2
 
     def unanswered(self) -> "Track":
         return self._replace(missed_polls=self.missed_polls + 1)
@@ -60,7 +66,8 @@ class Track(NamedTuple):
                 reading.groups.extend(last.groups)
                 reading.may_send = last.may_send
                 reading.blocked |= last.blocked and reading.place == last.place
-            return self._replace(reading=reading, read_at=now, missed_polls=0, stack=stack)
+            changed_at = self.stack_changed_at if stack == self.stack else now
+            return self._replace(reading=reading, read_at=now, missed_polls=0, stack=stack, stack_changed_at=changed_at)
         pause = self.pause
         if not last.blocked and self.still_s > max(0.0, pause.length_s - (now - pause.ended_at)):
             pause = Pause(last.place, self.still_s, now)

@@ -9,6 +9,7 @@ from raftkv.server.state.jobs.failures import reason_of
 from raftkv.server.state.jobs.part import Effects
 from raftkv.server.stragglers.hangs import hang_of
 from raftkv.server.stragglers.job import JobHeartbeats
+from tests.server.state.jobs.jobs import JOB, Jobs, settings
 
 LIMITS = pb.JobSettings(hang_timeout_ms=10_000, startup_timeout_ms=20_000, restore_timeout_ms=30_000, save_timeout_ms=40_000)
 RANKS = {"a": 0, "b": 1, "c": 2}
@@ -90,3 +91,23 @@ def test_ranks_are_right_if_only_the_first_worker_of_each_node_reports():
     for node in RANKS:
         heartbeats.record(pb.HeartbeatRequest(node=node, workers=8), 0.0)
     assert [each.rank for each in heartbeats.report("job", 0.0, ranks=RANKS.get, limit=9).each] == [0, 8, 16]
+
+
+VOTES = WAITS | {"may_wait_for_device": True}
+IN_ITEM = {"stack": "item", "may_wait_for_device": True}
+
+
+@pytest.mark.parametrize("step", [59, 60])
+def test_worker_that_may_wait_for_its_device_is_only_a_suspect(step):
+    found = first_hang(a=VOTES, b=IN_ITEM | {"step": step}, c=VOTES)
+    assert (found.hang.suspects, list(found.suspects), found.stacks[0].text) == (0, [], "item")
+    jobs = Jobs(settings(3, 3, restart_hung=True))
+    found.job, found.token = JOB, jobs.join_all(*RANKS).token
+    jobs.log.apply(rendezvous_timeouts=pb.JobTimeouts(term=3, hangs=[found]))
+    assert jobs.look().reason.endswith("s; at most a suspect, because it may be waiting for its device: b")
+    assert not jobs.look().end.node
+
+
+@pytest.mark.parametrize("stuck", [{"b": {"stack": "loader"}}, {"b": IN_ITEM, "silent": "b"}])
+def test_worker_that_hangs_on_the_host_is_blamed_beside_one_that_waits_for_its_device(stuck):
+    assert reason(first_hang(a=IN_ITEM, c=VOTES, **stuck)).startswith("b did not move on")

@@ -63,28 +63,54 @@ def judge(
     sizes = (1 + len(worker.groups) for each in readings.values() if each is not None for worker in each.workers)
     if any(total > MAX_READINGS for total in accumulate(sizes)):
         return Verdict()
-    ranks, orders = _compared(readings, rules)
+    ranks, orders = _compared(readings, rules, ended=ended)
     finished = [node for node, each in readings.items() if each is None and node in succeeded]
     missing = [node for node, each in readings.items() if each is None and node not in succeeded]
     is_complete = all(each is not None and each.final for each in readings.values())
     words = Words(ranks, missing, rules, ended=ended)
-    verdict, named = _verdict(_World(ranks, orders, finished, missing, ended, is_complete), words)
+    world = _World(ranks, orders, finished, missing, ended, is_complete)
+    verdict, named = _verdict(world, words, rules)
     if rules >= 8 and ended and not verdict.text and any(each.reading.gave_up for each in ranks):
         verdict = Verdict(words.places(finished))  # in `init_process_group`, before any group exists
+    if rules >= 9 and not ended and not verdict.text:
+        return _outside_groups(world, words, rules)
     if rules < 8 or not verdict.text:
         return verdict
-    facts = _facts(ranks, named)
+    facts = _facts(ranks, named, rules)
     facts.stood_still &= not missing
     if ended:
         return verdict._replace(facts=facts)
-    if not missing and all(each is None or each.overdue or node in succeeded for node, each in readings.items()):
-        waiter = next((each for each in ranks if each.state == RUNNING and each.waits and each.reading.steady), None)
-        if waiter is not None:
-            facts.overdue_node, facts.overdue_rank = waiter.node, waiter.reading.rank
+    pending = [node for node, each in readings.items() if node not in succeeded and (each is None or not each.overdue)]
+    waiter = next((each for each in ranks if each.state == RUNNING and each.waits and each.reading.steady), None)
+    if waiter is not None and not pending:
+        facts.overdue_node, facts.overdue_rank = waiter.node, waiter.reading.rank
+    elif waiter is not None and rules >= 9:
+        facts.pending_node = pending[0]
     return verdict._replace(text=verdict.text + words.details(named, facts.still_ms), facts=facts)
 
 
-def _verdict(world: _World, words: Words) -> tuple[Verdict, list[Rank]]:
+def _outside_groups(world: _World, words: Words, rules: int) -> Verdict:
+    """A stall before the first process group or after the last. It is never overdue, and counts for no node."""
+    if stalled := [each for each in world.ranks if each.reading.initializing]:
+        named = [each for each in world.ranks if not each.reading.initializing]
+        text = words.before_groups(stalled, named)
+    else:
+        stalled = named = [each for each in world.ranks if _outlives_groups(each)]
+        if world.missing or not stalled:
+            return Verdict()
+        text = words.after_groups(stalled)
+    facts = _facts(world.ranks, named, rules)
+    facts.still_ms = min(each.reading.still_ms for each in stalled)
+    return Verdict(text + words.details(named, facts.still_ms), facts=facts)
+
+
+def _outlives_groups(rank: Rank) -> bool:
+    """A finished rank with a process id is still in the interpreter's shutdown, which destroys the groups."""
+    reading = rank.reading
+    return reading.state == DESTROYED or (reading.state == FINISHED and bool(reading.pid and reading.groups))
+
+
+def _verdict(world: _World, words: Words, rules: int) -> tuple[Verdict, list[Rank]]:
     """Also returns the ranks that it names."""
     ranks, orders, finished, missing, ended, is_complete = world
     # After a crash or a lost connection, a rank that is merely slower than the others is behind, too.
@@ -103,7 +129,7 @@ def _verdict(world: _World, words: Words) -> tuple[Verdict, list[Rank]]:
     named += [each for each in mute if each.behind or not named]
     if named:
         text = words.awaited(named, _follow(named, orders, backwards=True))
-        return Verdict(text, awaited=True, node=_counted_node(ranks, named) if is_complete else ""), named
+        return Verdict(text, awaited=True, node=_counted_node(ranks, named, rules) if is_complete else ""), named
     if ended and (late := _late(ranks)):
         return Verdict(words.late(late), awaited=True), late
     if not missing and _is_deadlock(reached):
@@ -117,17 +143,20 @@ def _verdict(world: _World, words: Words) -> tuple[Verdict, list[Rank]]:
     return Verdict(words.places(finished) if has_groups and (ended or not missing) else ""), []
 
 
-def _facts(ranks: Sequence[Rank], named: Sequence[Rank]) -> Wait:
+def _facts(ranks: Sequence[Rank], named: Sequence[Rank], rules: int) -> Wait:
     certain = [each for each in named if not each.is_suspect]
     shown = (certain or named)[:MAX_NAMED]
     counting = [each.reading for each in ranks if each.reading.groups and each.state not in (FINISHED, *MUTE)]
     busy = [each.node for each in ranks if each.state in (RUNNING, FINISHED, *MUTE) and not each.waits]
     places = Counter(each.reading.place for each in shown[:1] or ranks)
+    place = min(places, key=places.__getitem__, default="")
+    activities = Counter(each.reading.activity for each in shown[:1] or ranks if rules >= 9 and each.reading.place == place)
     return Wait(
         ranks=[each.reading.rank for each in shown],
         nodes=[each.node for each in shown],
         suspects=bool(named) and not certain,
-        place=min(places, key=places.__getitem__, default="")[:MAX_TEXT],
+        place=place[:MAX_TEXT],
+        activity=min(activities, key=activities.__getitem__, default=WorkerReading.OTHER),
         still_ms=min((each.still_ms for each in counting), default=0),
         timed_out=any(each.state == LOST_PEER and each.reading.gave_up for each in ranks),
         stood_still=bool(counting) and all(each.stood_still for each in counting),
@@ -135,7 +164,7 @@ def _facts(ranks: Sequence[Rank], named: Sequence[Rank]) -> Wait:
     )
 
 
-def _compared(readings: Mapping[str, NodeReadings | None], rules: int) -> tuple[list[Rank], list[_Order]]:
+def _compared(readings: Mapping[str, NodeReadings | None], rules: int, *, ended: bool) -> tuple[list[Rank], list[_Order]]:
     ranks = []
     members: dict[str, list[Rank]] = defaultdict(list)
     groups: dict[str, list[Group]] = defaultdict(list)
@@ -154,7 +183,7 @@ def _compared(readings: Mapping[str, NodeReadings | None], rules: int) -> tuple[
     orders: list[_Order] = []
     for name, of_name in members.items():
         for of_group, counters in _siblings(of_name, groups[name], rules):
-            orders += _compare(name, of_group, counters, rules)
+            orders += _compare(name, of_group, counters, rules, ended=ended)
     return ranks, orders
 
 
@@ -171,7 +200,7 @@ def _siblings(members: list[Rank], groups: list[Group], rules: int) -> Iterable[
     return siblings.values()
 
 
-def _compare(name: str, members: Sequence[Rank], groups: Sequence[Group], rules: int) -> Iterator[_Order]:
+def _compare(name: str, members: Sequence[Rank], groups: Sequence[Group], rules: int, *, ended: bool) -> Iterator[_Order]:
     """Marks the members of one group, and yields their waits. Most have equal readings, so it visits them only if it must."""
     distinct = set(groups)
     size = max(each.size for each in distinct)
@@ -193,8 +222,13 @@ def _compare(name: str, members: Sequence[Rank], groups: Sequence[Group], rules:
             rank.behind |= has_blocked and rank.state == RUNNING and not rank.blocked
             rank.doubtful = True
         yield [(rank.blocked, rank) for rank in members]
-    elif len(distinct) > 1:
+    elif len(distinct) > 1 and (rules < 9 or ended or _may_have_waiter(members, distinct)):
         yield _compare_counts(name, members, [each.sequence for each in groups])
+
+
+def _may_have_waiter(members: Iterable[Rank], groups: Iterable[Group]) -> bool:
+    """The numbers of gloo may include messages that no poll has seen: after a `monitored_barrier` of four ranks, rank 0 stays ahead."""
+    return not all(each.gloo for each in groups) or any(rank.may_wait_for_gloo for rank in members)
 
 
 def _compare_counts(name: str, members: Sequence[Rank], counts: Sequence[int]) -> _Order:
@@ -250,8 +284,10 @@ def _compare_earlier_operations(members: Sequence[Rank], groups: Sequence[Group]
             rank.operation = operation
 
 
-def _counted_node(ranks: Sequence[Rank], named: Sequence[Rank]) -> str:
+def _counted_node(ranks: Sequence[Rank], named: Sequence[Rank], rules: int) -> str:
     """If the waits are only inferred from the numbers, an awaited rank may itself wait for a broken link."""
+    if rules >= 9 and all(each.state == RUNNING and each.reading.moving for each in named):
+        return ""  # long work, such as the preparation of data, would take as long on any node
     is_seen = any(each.blocked for each in ranks) and not any(each.reading.on_device for each in ranks)
     is_observed = all(each.state != WorkerReading.UNKNOWN for each in ranks)
     is_certain = all(each.state != FINISHED and not each.is_suspect for each in named)

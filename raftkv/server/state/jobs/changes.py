@@ -202,7 +202,7 @@ def record_hang(job: Job, found: pb.JobHang) -> None:
     if job.rounds.token and job.rounds.token == found.token:
         if found.hang.workers and job.config.settings.restart_hung:
             job.handovers.blame(found.suspects)
-        state_machine.hang(job, found.hang, found.stacks)
+        state_machine.hang(job, found.hang, found.stacks, found.doubtful_nodes)
 
 
 def expire(job: Job, timer: Timer) -> None:

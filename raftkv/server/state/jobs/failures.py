@@ -5,7 +5,7 @@ from typing import NamedTuple, cast
 
 from raftkv.pb.rendezvous import RESTORING, SAVING, STARTUP, End, Evidence, Hang, JoinRequest, ReportRequest
 from raftkv.round_end import compat
-from raftkv.round_end.record import changed, limit_text, row_of, sentence
+from raftkv.round_end.record import changed, error_identity, limit_text, row_of, sentence
 from raftkv.server.state.jobs.config import Config
 from raftkv.server.state.jobs.nodes import JobNode
 from raftkv.server.state.jobs.part import Json, Stored
@@ -179,9 +179,10 @@ class Ending(RoundPart):
         if self.cause is None or self.cause.kind != WORKER_FAILED or member.error_token == token:
             return False
         same = self.same_error
-        if not same or (member.node == self.cause.node and error != same["text"]):  # its peers may have reported first
+        if not same or (member.node == self.cause.node and not self._is_same(error, same["text"])):
+            # Its peers may have reported first.
             same = {"text": error, "nodes": 0, "all_workers": True}
-        if not error or error != same["text"] or member.node not in ranks:
+        if not error or not self._is_same(error, same["text"]) or member.node not in ranks:
             return False
         self._nodes.record_error(member, token)
         same["nodes"] += 1
@@ -190,6 +191,11 @@ class Ending(RoundPart):
         if same["nodes"] == len(ranks) > 1:
             self.correct(End(kind=End.SAME_ERROR, text=error, on_all_workers=same["all_workers"]), Cause(REPORTED))
         return True
+
+    def _is_same(self, error: str, other: str) -> bool:
+        if self._config.rules < 9:
+            return error == other
+        return error_identity(error) == error_identity(other)
 
     def explain_by_death(self, death: End) -> bool:
         """A lost connection can fail a job before the lease of the lost node ends. Returns whether the reason has changed.
@@ -204,7 +210,7 @@ class Ending(RoundPart):
         return True
 
 
-def reason_of(config: Config, hang: Hang) -> str:
+def reason_of(config: Config, hang: Hang, doubtful_nodes: Sequence[str] = ()) -> str:
     """The reason of a round that a hang ended."""
     if config.legacy:
         workers = f"all workers, {''.join(hang.nodes[:1])} behind," if hang.whole_job else ", ".join(hang.nodes)
@@ -213,4 +219,7 @@ def reason_of(config: Config, hang: Hang) -> str:
     else:
         workers = "all workers" if hang.whole_job else ", ".join(hang.nodes)
     what = _SECTIONS.get(hang.section, f"did not move on from step {hang.step} for")
-    return f"{workers} {what} {hang.still_ms / 1000:g} s"
+    reason = f"{workers} {what} {hang.still_ms / 1000:g} s"
+    if doubtful_nodes and config.rules >= 9:
+        reason += f"; at most a suspect, because it may be waiting for its device: {', '.join(doubtful_nodes)}"
+    return reason

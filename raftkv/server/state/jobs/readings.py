@@ -23,6 +23,7 @@ class Group(NamedTuple):
     lowest_rank: int
     """-1: unknown."""
     repeats: int
+    gloo: bool
 
 
 class Reading(NamedTuple):
@@ -42,11 +43,14 @@ class Reading(NamedTuple):
     pause_place: str
     pause_ms: int
     resumed_ms: int
-    activity: int
+    activity: "WorkerReading.Activity"
     on_host: bool
     pid: int
     stood_still: bool
     steady: bool
+    initializing: bool
+    may_wait: bool
+    moving: bool
 
 
 class NodeReadings(NamedTuple):
@@ -82,6 +86,9 @@ def _reading_of(worker: WorkerReading) -> Reading:
         pid=worker.pid,
         stood_still=worker.stood_still,
         steady=worker.steady,
+        initializing=worker.initializing,
+        may_wait=worker.may_wait,
+        moving=worker.moving,
     )
 
 
@@ -89,7 +96,15 @@ def _group_of(group: GroupReading) -> Group:
     collectives = group.collectives if group.HasField("collectives") else -1
     lowest_rank = group.lowest_rank if group.HasField("lowest_rank") else -1
     return Group(
-        group.name, group.size, group.sequence, collectives, group.operation, group.counts_sends, lowest_rank, group.repeats
+        group.name,
+        group.size,
+        group.sequence,
+        collectives,
+        group.operation,
+        group.counts_sends,
+        lowest_rank,
+        group.repeats,
+        group.gloo,
     )
 
 
@@ -117,6 +132,13 @@ class Rank:
     @property
     def waits(self) -> bool:
         return self.blocked or bool(self.ahead)
+
+    @property
+    def may_wait_for_gloo(self) -> bool:
+        """By its stack alone. Unlike NCCL, gloo blocks a rank only in a call that waits for the result."""
+        if self.blocked:
+            return True
+        return self.state == RUNNING and self.reading.may_wait and not (self.reading.moving or self.reading.on_host)
 
     @property
     def is_suspect(self) -> bool:

@@ -1,6 +1,7 @@
 """Which jobs a cluster forgets, and which of them still need attention.
 
 closed, without checkpoints       the last MAX_CLOSED_JOBS are kept. From version 4 of the rules, the leader has the others removed one by one
+failed, without checkpoints       from version 9 they have a limit of their own, so that short jobs do not evict a failure and its alert
 a new job exceeds max_jobs        the oldest job without nodes and checkpoints goes; if there is none, the oldest closed one
 open, with nodes or checkpoints   never: new jobs are rejected instead
 """
@@ -25,6 +26,8 @@ class JobGroups:
         """Jobs that are not closed, or whose goodput has an open span, or lacks the end that later attempts and `doctor` need."""
         self._expendable: dict[str, Job] = {}
         """Closed jobs that count for MAX_CLOSED_JOBS. Under the legacy rules, in the order in which they closed."""
+        self._failed: dict[str, Job] = {}
+        """Those that count separately."""
 
     def update(self, job: Job) -> None:
         """Call it when the phase, the rules, the goodput or the checkpoints of a job may have changed."""
@@ -32,10 +35,13 @@ class JobGroups:
         # A job may have run between two checks of the leader.
         is_timed = job.runs.attempts or job.rounds.outcome == FAILED or (job.config.rules >= 8 and job.ending.end.kind)
         needs_end = job.config.rules >= 6 and is_timed and not job.progress.closed_at_ms
+        is_expendable = is_closed and (job.config.legacy or not job.checkpoints.complete)
+        counts_as_failed = job.config.rules >= 9 and job.rounds.outcome == FAILED
         for group, belongs in (
             (self.running, job.rounds.token),
             (self.unfinished, not is_closed or needs_end or (spans and spans[-1].activity != Goodput.ENDED)),
-            (self._expendable, is_closed and (job.config.legacy or not job.checkpoints.complete)),
+            (self._expendable, is_expendable and not counts_as_failed),
+            (self._failed, is_expendable and counts_as_failed),
         ):
             if belongs:
                 group[job.name] = job
@@ -43,19 +49,21 @@ class JobGroups:
                 group.pop(job.name, None)
 
     def remove(self, name: str) -> None:
-        for group in (self.running, self.unfinished, self._expendable):
+        for group in (self.running, self.unfinished, self._expendable, self._failed):
             group.pop(name, None)
 
     def oldest_surplus(self) -> Job | None:
         """A closed job that is too many. It visits only enough jobs to find one that MAX_CLOSED_JOBS newer ones follow."""
-        if len(self._expendable) <= MAX_CLOSED_JOBS:
-            return None
-        return min(islice(self._expendable.values(), MAX_CLOSED_JOBS + 1), key=_age)
+        for group in (self._expendable, self._failed):
+            if len(group) > MAX_CLOSED_JOBS:
+                return min(islice(group.values(), MAX_CLOSED_JOBS + 1), key=_age)
+        return None
 
     def may_drop(self, name: str, closed_at: int) -> bool:
         """Whether a result of `oldest_surplus` still holds. Unlike that one, the answer is the same on all replicas."""
-        job = self._expendable.get(name)
-        return job is not None and job.rounds.closed_at == closed_at and len(self._expendable) > MAX_CLOSED_JOBS
+        group = self._failed if name in self._failed else self._expendable
+        job = group.get(name)
+        return job is not None and job.rounds.closed_at == closed_at and len(group) > MAX_CLOSED_JOBS
 
     def surplus(self) -> list[Job]:
         """The closed jobs that are too many, before version 4 of the rules."""

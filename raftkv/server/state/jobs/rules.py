@@ -14,6 +14,8 @@
     7   submissions and the texts of scripts, fatal exit codes, readings of collectives
     8   records of the ends of rounds, kinds of exclusions, no tables of Unicode, ranks that gave up a wait, standstill_timeout,
         limits of sizes that RAFTKV_UNVERIFIED lifts
+    9   reruns, stalls outside of process groups, leads in gloo groups in which no rank waits, awaited ranks whose stacks move,
+        hung workers that may wait for their devices, out-of-memory errors as one error, failed jobs retained separately
 
 All members must apply an entry alike, also during an upgrade. So a cluster follows a version only when its leader has seen that all
 members know it, and has written that to the log (JobRules). Until then
@@ -80,6 +82,8 @@ def _clear_report(request: ReportRequest, version: int) -> None:
 
 
 def _clear_join(request: JoinRequest, version: int) -> None:
+    if version < 9:
+        request.rerun = False
     if version < 8:
         request.ClearField("facts")
     if version < 7:

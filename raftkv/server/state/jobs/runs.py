@@ -21,6 +21,8 @@ has none, they are not compared.
     script          the last world      is rejected, and replaces nothing   as a launcher of another run
 
 A late node may have been queued while its script was edited, so a script alone never removes a success.
+
+With JoinRequest.rerun the user has declared that a launcher is no late node. It is then a later attempt if it has the run's command.
 """
 
 from collections import Counter
@@ -132,8 +134,12 @@ class Runs(RoundPart):
         return is_corrected or self._is_of_other_run(request)
 
     def is_later_attempt(self, request: JoinRequest) -> bool:
-        """Whether the scheduler has started the command of a job again after its end. In doubt, the node is a late one of the last attempt."""
-        if self._rounds.outcome not in {SUCCEEDED, FAILED} or not request.HasField("attempt"):
+        """Whether the user or the scheduler has started the command of a job again after its end."""
+        return self._rounds.outcome in {SUCCEEDED, FAILED} and (self._is_rerun(request) or self._is_rescheduled(request))
+
+    def _is_rescheduled(self, request: JoinRequest) -> bool:
+        """In doubt, the node is a late one of the last attempt."""
+        if not request.HasField("attempt"):
             return False
         last = self.attempts.get(launcher_of(request).scheduler_job)
         if last is None or _has_joined(request) or self._is_of_other_run(request):
@@ -149,6 +155,19 @@ class Runs(RoundPart):
         spans_world = attempt.nodes >= max(len(self._rounds.last.ranks), settings.min_nodes)
         return attempt.requeues == requeues and attempt.step > step and attempt.began_after_end and spans_world
 
+    def _is_rerun(self, request: JoinRequest) -> bool:
+        """The scheduler's job and the submission may differ from those of the run."""
+        if not request.rerun or _has_joined(request):
+            return False
+        if not self._is_of_other_run(request):
+            return True
+        return self.run is not None and self.run.has_command(launcher_of(request))
+
+    @property
+    def _rerun_advice(self) -> str:
+        """Rejections are recorded for retries, so their texts are part of the state."""
+        return ". To run the job's own command again, set rerun=true" if self._config.rules >= 9 else ""
+
     def has_foreign_checkpoints(self, launcher: Launcher) -> bool:
         """Whether the job has checkpoints, and the launcher's script has had no part in them."""
         if self.run is None or not self._checkpoints.complete or not launcher.command:
@@ -161,13 +180,13 @@ class Runs(RoundPart):
             raise InvalidArgumentError(
                 f"raftkv: job {self.name} has succeeded with another command or in another job of the scheduler, so this command "
                 "has not run. Give this run an id of its own. To go on from that job's checkpoints, run `raftkv job reopen "
-                f"--succeeded {self.name}`; to forget the job, `raftkv job remove {self.name}`"
+                f"--succeeded {self.name}`; to forget the job, `raftkv job remove {self.name}`{self._rerun_advice}"
             )
         if self._rounds.outcome == SUCCEEDED and self._is_edited(request):
             raise InvalidArgumentError(
                 f"raftkv: job {self.name} has succeeded with another text of the script, so this one has not run. "
                 f"To train with it, use another id, or run `raftkv job remove {self.name}`. To go on from that job's "
-                f"checkpoints, run `raftkv job reopen --succeeded {self.name}`"
+                f"checkpoints, run `raftkv job reopen --succeeded {self.name}`{self._rerun_advice}"
             )
 
     def check_exit_code(self, request: JoinRequest) -> None:
@@ -176,6 +195,7 @@ class Runs(RoundPart):
             raise InvalidArgumentError(
                 f"raftkv: job {self.name} has failed with another command, script or job of the scheduler, so this command "
                 "has not run. Give this run an id of its own, or set reopen=true to go on from that job's checkpoints"
+                f"{self._rerun_advice}"
             )
 
     def check_takeover(self, request: JoinRequest) -> None:

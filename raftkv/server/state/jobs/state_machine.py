@@ -272,7 +272,7 @@ def consider_stop(job: Job) -> None:
         open_round(job, job.stop.end(), None)
 
 
-def hang(job: Job, found: Hang, stacks: Sequence[Stack]) -> None:
+def hang(job: Job, found: Hang, stacks: Sequence[Stack], doubtful_nodes: Sequence[str]) -> None:
     """Records hung workers, or the end of a hang if `found` has no workers."""
     config = job.config
     if not found.workers:
@@ -281,7 +281,7 @@ def hang(job: Job, found: Hang, stacks: Sequence[Stack]) -> None:
             job.publish()
         return
     suspect = next(iter(found.nodes[: found.suspects]), "")
-    end = job.ending.of_node(End.HANG, suspect, reason_of(config, found))
+    end = job.ending.of_node(End.HANG, suspect, reason_of(config, found, doubtful_nodes))
     history.record(job.rounds, end, stacks)
     if config.settings.restart_hung:
         if not config.legacy and not job.trials.fallback_size():

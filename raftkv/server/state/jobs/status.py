@@ -16,8 +16,10 @@ MAX_JOBS_SHOWN = 100
 MAX_NAMED = 100
 """Nodes in each list of a HistoryResponse."""
 MAX_SIMILAR_JOBS = 3
-LONG_WAIT_MS = 600_000
+LONG_WAIT_MS = 300_000
+"""As in the alert RaftkvJobDoesNotForm: well below the default join_timeout, after which the nodes give up."""
 RECENT_MS = 86_400_000
+URGENCY = (pb.JobState.STANDSTILL, pb.JobState.WAITING, pb.JobState.FAILED, pb.JobState.ABANDONED)
 
 
 def most_active(jobs: Iterable[Job]) -> list[Job]:
@@ -62,11 +64,17 @@ def needs_attention(job: Job, now_ms: int) -> bool:
 
 
 def most_urgent(jobs: Iterable[Job], limit: int) -> list[Job]:
-    """Of those that need attention. The latest come first, and at most half are failed ones if there are enough others."""
+    """Of those that need attention, by URGENCY, and then the latest first. At most half are failed ones if there are enough others."""
     latest = sorted(jobs, key=lambda job: (-(job.rounds.closed_at or job.rounds.last_token), job.name))
     failed = [job for job in latest if job.rounds.phase == CLOSED]
-    others = sorted((job for job in latest if job.rounds.phase != CLOSED), key=lambda job: not job.rounds.token)
-    return [*failed[: max(limit // 2, limit - len(others))], *others][:limit]
+    others = sorted((job for job in latest if job.rounds.phase != CLOSED), key=_urgency)
+    chosen = [*failed[: max(limit // 2, limit - len(others))], *others][:limit]
+    return sorted(chosen, key=_urgency)
+
+
+def _urgency(job: Job) -> int:
+    state = state_of(job)  # it may have changed since the job was selected
+    return URGENCY.index(state) if state in URGENCY else len(URGENCY)
 
 
 def job_status(job: Job) -> Standing:

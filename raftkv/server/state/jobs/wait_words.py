@@ -60,6 +60,16 @@ class Words:
         done = f"; {_few(finished)} had already finished" if finished else ""
         return f"{beginning}: {self._listed(self._ranks)}{done}{self._missing}"
 
+    def before_groups(self, waiting: Sequence[Rank], named: Sequence[Rank]) -> str:
+        text = f"{self._wait(waiting)} in init_process_group"
+        if not named:
+            return f"{text}: {self._listed(waiting)}{self._missing}"
+        listed = _few([f"{self._names(ranks)}, which {where}" for where, ranks in self._by_place(named)], ", and for ")
+        return f"{text} for {listed}{self._missing}"
+
+    def after_groups(self, running: Sequence[Rank]) -> str:
+        return f"the collectives have ended, but not all workers have exited: {self._listed(running)}"
+
     def details(self, named: Sequence[Rank], still_ms: int) -> str:
         """Ends the note of a standstill."""
         living = [each.reading for each in named if each.reading.pid][:MAX_NAMED]

@@ -97,3 +97,25 @@ def test_death_explains_a_lost_connection_unless_it_follows_the_exit_of_that_nod
         jobs.leave("a")
     jobs.die("b")
     assert jobs.look().reason.startswith("b died; ") != has_left
+
+
+def out_of_memory(free, line=9):
+    return f"OutOfMemoryError: CUDA out of memory. GPU 0 has {free} free. See (cuda.html) (train.py:{line} in main)"
+
+
+@pytest.mark.parametrize(
+    ("third", "remaining"),
+    [
+        (out_of_memory("0 bytes"), "abc"),
+        (out_of_memory("0 bytes", line=12), "bc"),
+        ("KeyError (train.py:9 in main)", "bc"),
+        ("", "bc"),
+    ],
+)
+def test_out_of_memory_at_one_line_of_all_nodes_counts_for_none(third, remaining):
+    jobs = world("abc", max_node_failures=1)
+    token = jobs.look().token
+    for node, error in zip("abc", [out_of_memory("1.25 GiB"), out_of_memory("88.00 MiB"), third], strict=True):
+        jobs = jobs.restarted()
+        jobs.join(node, after=token, failure="exit code 1", error=error)
+    assert "".join(sorted(jobs.world())) == remaining

@@ -5,7 +5,7 @@ import pytest
 from raftkv.errors import InvalidArgumentError, TooManyJobsError
 from raftkv.pb import rendezvous as pb
 from raftkv.server.state.jobs.retention import MAX_CLOSED_JOBS
-from raftkv.server.state.jobs.status import most_active
+from raftkv.server.state.jobs.status import most_active, most_urgent
 from tests.server.state.jobs.jobs import JOB, Jobs, settings
 
 
@@ -254,3 +254,26 @@ def test_abandoned_jobs_do_not_push_a_running_one_out_of_the_metrics():
         begin(jobs, f"abandoned{number}")
     jobs.die("x")
     assert most_active(jobs.rendezvous.jobs.values())[0].name == JOB
+
+
+@pytest.mark.parametrize(("version", "kept"), [(9, "cdxy"), (8, "xy")])
+def test_short_jobs_evict_no_failed_one(monkeypatch, version, kept):
+    monkeypatch.setattr("raftkv.server.state.jobs.retention.MAX_CLOSED_JOBS", 2)
+    jobs = Jobs(legacy=True)
+    jobs.set_rules(version=version)
+    for names, outcome in (("edc", pb.FAILED), ("z", pb.CANCELED), ("yx", pb.SUCCEEDED)):
+        for name in names:
+            begin(jobs, name)
+            jobs.change(close=pb.CloseRequest(job=name, outcome=outcome))
+    jobs = jobs.restarted()
+    while surplus := jobs.rendezvous.surplus():
+        jobs.log.apply(rendezvous_timeouts=pb.JobTimeouts(term=3, timers=[timer._asdict() for timer in surplus]))
+    assert set(jobs.rendezvous.jobs) == set(kept)
+
+
+def test_live_stall_is_listed_above_a_later_failure():
+    jobs = running()
+    jobs.hang("a")
+    begin(jobs, "failed")
+    jobs.change(close=pb.CloseRequest(job="failed", outcome=pb.FAILED))
+    assert [each.name for each in most_urgent(jobs.rendezvous.jobs.values(), 10)] == [JOB, "failed"]

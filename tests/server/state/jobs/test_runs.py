@@ -393,3 +393,33 @@ def test_several_failed_nodes_return_early_to_a_job_that_lacks_them_once_until_i
         waits = {timer.subject: ms for timer, ms in jobs.rendezvous.timers.running.items()}
         assert waits == {"a": wait_ms, "b": wait_ms, "x": 600_000}
         assert [cool_downs_until_return(jobs, node) for node in "ab"] == [1, 1]
+
+
+def closed(outcome):
+    jobs = running(saved=True)
+    jobs.change(close=pb.CloseRequest(job=JOB, outcome=outcome))
+    return left(jobs)
+
+
+@pytest.mark.parametrize("outcome", [pb.SUCCEEDED, pb.FAILED])
+@pytest.mark.parametrize("scheduler_job", "78")
+def test_rerun_reopens_a_job_with_its_checkpoints(outcome, scheduler_job):
+    jobs = closed(outcome)
+    for node in "cd":
+        status = jobs.join(node, command=f"{scheduler_job} train lr1 shard0", rerun=True)
+    assert (status.phase, status.round, status.step) == (pb.FORMED, 2, 5)
+
+
+def test_rerun_reopens_no_canceled_job_and_none_for_another_command_or_a_later_join():
+    assert closed(pb.CANCELED).join("a", command=OWN_ARGUMENTS["a"], rerun=True).phase == pb.CLOSED
+    assert closed(pb.FAILED).join("a", command=OWN_ARGUMENTS["a"], rerun=True, keep_paused=True).phase == pb.CLOSED
+    assert closed(pb.FAILED).join("a", command="7 train lr2 shard0", rerun=True).phase == pb.CLOSED
+    with pytest.raises(InvalidArgumentError, match="another command"):
+        closed(pb.SUCCEEDED).join("a", command="7 train lr2 shard0", rerun=True)
+
+
+def test_rerun_has_no_effect_under_earlier_rules():
+    jobs = Jobs(settings(2, 2), legacy=True)
+    jobs.set_rules(version=8)
+    jobs.join_all("a", "b")
+    assert left(succeeded(jobs)).join("a", rerun=True).phase == pb.CLOSED

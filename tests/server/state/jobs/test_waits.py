@@ -291,3 +291,73 @@ def test_standstill_is_overdue_only_if_all_stand_still_and_a_rank_has_waited_at_
         readings.overdue = name in overdue
         jobs.report(name, "READINGS", token, readings=readings)
     assert jobs.restarted().look().standstill_facts.overdue_node == node
+
+
+def stall(*ranks, overdue="abc"):
+    jobs, token = world()
+    for name, each in zip("abc", ranks, strict=True):
+        if each is not None:
+            readings = of_node(name, each, final=False)
+            readings.overdue = name in overdue
+            jobs.report(name, "READINGS", token, readings=readings)
+    jobs.ring("READINGS")
+    return jobs.restarted().look()
+
+
+INIT = rank(initializing=True, blocked=True, steady=True, still_ms=60_000)
+EXPORTS = rank("DESTROYED", G=8, steady=True, still_ms=60_000)
+EXITED = rank("FINISHED", G=8)
+
+
+@pytest.mark.parametrize(
+    ("ranks", "text"),
+    [
+        ([INIT, rank(still_ms=900_000), INIT], "2 ranks wait in init_process_group for rank 1 on b, which is at a.py:1 in f"),
+        ([INIT, None, INIT], "; no readings from b"),
+        ([INIT, INIT, INIT], "3 ranks wait in init_process_group: "),
+        ([EXITED, EXPORTS, EXITED], "not all workers have exited: rank 1 on b has destroyed its process groups and is at a.py"),
+        ([EXITED, rank("FINISHED", G=8, pid=77, still_ms=60_000), EXITED], "rank 1 is process 77"),
+    ],
+)
+def test_stall_outside_of_process_groups_gets_a_note_but_is_never_overdue(ranks, text):
+    status = stall(*ranks)
+    assert text in status.standstill
+    assert (status.standstill_facts.still_ms, status.standstill_facts.overdue_node) == (60_000, "")
+
+
+@pytest.mark.parametrize("ranks", [[rank()] * 3, [EXITED] * 3, [EXPORTS, None, None]])
+def test_ranks_that_prepare_have_exited_or_may_still_train_are_no_stall(ranks):
+    assert not stall(*ranks).standstill
+
+
+def gloo(state="RUNNING", **fields):
+    reading = rank(state, recorded=False, steady=True, **fields)
+    reading.groups[0].gloo = True
+    return reading
+
+
+@pytest.mark.parametrize(
+    ("ranks", "node"),
+    [
+        pytest.param([gloo(G=4), gloo("FINISHED", G=2), gloo(G=2)], "", id="upload after monitored_barrier"),
+        pytest.param([gloo(G=4, may_wait=True, on_host=True), gloo(G=2), gloo(G=2)], "", id="upload by os.system"),
+        pytest.param([gloo(G=4), gloo(G=2, may_wait=True, moving=True), gloo(G=2)], "", id="another rank computes"),
+        pytest.param([gloo(G=7), gloo(G=8, may_wait=True), gloo(G=8, may_wait=True)], "b", id="backward"),
+        pytest.param([gloo(G=9), gloo(G=8, may_wait=True), gloo(G=8, may_wait=True)], "a", id="backward after the barrier"),
+        pytest.param([gloo(G=4, N=7), gloo(G=2, N=8), gloo(G=2, N=8)], "b", id="NCCL beside a side group"),
+    ],
+)
+def test_lead_in_a_gloo_group_ends_a_round_only_if_a_member_may_wait(ranks, node):
+    assert stall(*ranks).standstill_facts.overdue_node == node
+
+
+@pytest.mark.parametrize(("state", "moving", "node"), [("RUNNING", True, ""), ("RUNNING", False, "b"), ("STOPPED", True, "b")])
+def test_round_counts_for_no_node_if_the_awaited_rank_is_still_at_work(state, moving, node):
+    found = verdict(timed_out(G=8), rank(state, G=7, moving=moving))
+    assert (found.awaited, found.node) == (True, node)
+
+
+@pytest.mark.parametrize(("overdue", "pending"), [("ac", "b"), ("abc", "")])
+def test_facts_name_the_activity_and_the_node_that_blocks_standstill_timeout(overdue, pending):
+    facts = stall(rank(G=8, steady=True), rank(G=7, activity="SAVING"), rank(G=8), overdue=overdue).standstill_facts
+    assert (facts.activity, facts.pending_node) == (pb.WorkerReading.SAVING, pending)

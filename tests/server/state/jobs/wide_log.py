@@ -47,8 +47,15 @@ class WideLog(RandomLog):
             self.rng.choice((self.arrive, self.arrive, self.answer, self.answer, self.adopt, self.time_out))(job)
 
     def change(self, **change):
+        if self.version >= 9 and "join" in change:
+            change["join"].rerun = self.chance(0.3)
         for _ in range(1 + self.chance(0.15)):  # a client may repeat a request under another id
             super().change(**change)
+
+    def add_error(self, request):
+        super().add_error(request)
+        if self.version >= 9 and request.error == "A":
+            request.error = f"OutOfMemoryError: {self.rng.randrange(2)} GiB (a.py:1 in f)"
 
     def worker(self, job):
         node, worker = self.rng.choice(job.rounds.world.nodes), self.rng.randrange(self.workers or 1)
@@ -74,6 +81,12 @@ class WideLog(RandomLog):
         worker.activity, worker.pid, worker.still_ms, worker.place = self.rng.randrange(12), 77, 9000, "a.py:1 in f"
         for flag in ("on_device", "on_host", "stood_still", "steady"):
             setattr(worker, flag, self.chance())
+        if self.version >= 9:
+            worker.groups[0].gloo = self.chance(0.8)
+            for flag in ("initializing", "may_wait", "moving"):
+                setattr(worker, flag, self.chance())
+            if self.chance(0.2):
+                worker.ClearField("groups")
 
     def hand_over(self, job):
         kind = (
@@ -114,6 +127,8 @@ class WideLog(RandomLog):
                 job=self.name, token=job.rounds.token, hang=pb.Hang(nodes=[worker["node"]], workers=1, still_ms=9)
             )
             hang.suspects.add(rank=self.rng.randint(0, job.rounds.world_size), worker=worker["worker"])
+            if self.version >= 9 and self.chance():
+                hang.doubtful_nodes.append(worker["node"])
         else:
             entry.timers.add(job=self.name, kind="DISCONNECTED", subject=worker["node"], number=job.rounds.token)
         self.log.apply(rendezvous_timeouts=entry)

@@ -60,6 +60,7 @@ export const machines = {
         { title: "Jobs", kind: "number", hint: "Different jobs in which it has failed", cell: (one) => count(one.jobs) },
         { title: "Rounds", kind: "number", hint: "Failed rounds that have counted for it", cell: (one) => count(one.rounds ?? 0) },
         { title: "Deaths", kind: "number", cell: (one) => count(one.deaths ?? 0) },
+        { title: "Signals", kind: "number", hint: "Rounds in which a signal has killed its worker", cell: (one) => count(one.signals ?? 0) },
         { title: "Last time", cell: (one) => moment(one.last_ms && one.last_ms / 1000) },
         { title: "Last job", kind: "wrap", sign: (one) => one.last_job, cell: (one) => jobLink(one.last_job) },
         { title: "Last cause", kind: "wrap", cell: (one) => one.last_cause },
