@@ -4,10 +4,15 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 from urllib.request import urlopen
 
+import click
 import pytest
 
 from raftkv.client import BlockingClient
+from raftkv.clock import unix_time
 from raftkv.pb import rendezvous as pb
+from raftkv_cli.commands.job import job
+from raftkv_cli.commands.job_config import config
+from raftkv_cli.commands.job_wait import TimeType
 from raftkv_cli.formats.job import JobDetails, JobHistory, JobList
 from raftkv_cli.formats.printable import OutputStyle
 from tests.cli.test_jobs import raftkv
@@ -65,6 +70,43 @@ def test_failure_shows_in_exit_codes_records_machines_metrics_and_on_the_front_p
         assert b'raftkv_job_state_since_timestamp_seconds{state="failed",training_job="bad"}' in response.read()
     with urlopen(f"{cluster.nodes[0].client_url}/ui/api/cluster") as response:
         assert [each["name"] for each in json.load(response)["urgent"]["jobs"]] == ["bad", "left"]
+
+
+def test_wait_notes_or_ignores_the_end_of_an_earlier_run(cluster):
+    wait = (f"--endpoints={cluster.endpoints[0]}", "job", "wait", "good", "--for-start")
+    done = run_raftkv(*wait)
+    assert (done.returncode, "had ended before this wait" in str(done.stderr)) == (0, True)
+    assert run_raftkv(*wait, "--since=1h").returncode == 0
+    assert run_raftkv(*wait, "--since=now", "--timeout=500ms").returncode == 75
+    with BlockingClient(cluster.endpoints, timeout=30) as client, ThreadPoolExecutor() as threads:
+        waiting = threads.submit(run_raftkv, *wait, f"--since={unix_time()}", "--timeout=1m")
+        client.rendezvous("good").remove()
+        with client.rendezvous("good").participant("a", ONE) as node:
+            node.next_round()
+            node.fail("no data", fatal=True)
+        assert waiting.result().returncode == 3
+
+
+def test_wait_returns_for_a_job_that_stays_abandoned_or_paused(cluster):
+    raftkv(cluster, "job", "reopen", "bad")
+    assert [raftkv(cluster, "job", "wait", name, "--idle-timeout=100ms")[0] for name in ("left", "bad", "good")] == [5, 6, 0]
+    for options in (["--idle-timeout=1h"], ["--idle-timeout=10ms", "--since=now"]):
+        assert raftkv(cluster, "job", "wait", "left", "--timeout=300ms", *options)[0] == 75
+
+
+def test_times_are_read_as_people_write_them():
+    for text in ("1800000000", "@1800000000", "2027-01-15T08:00:00Z", "2027-01-15 09:00+01:00"):
+        assert TimeType().convert(text, None, None) == 1_800_000_000
+    for text in ("30", "nan", "soon", ""):
+        with pytest.raises(click.BadParameter, match="is no time"):
+            TimeType().convert(text, None, None)
+
+
+@pytest.mark.parametrize("group", [job, config])
+def test_help_truncates_no_summary(group):
+    commands = group.get_help(click.Context(group, terminal_width=78)).partition("Commands:")[2].partition("Options:")[0]
+    assert "watch" in commands
+    assert "..." not in commands
 
 
 @pytest.mark.slow

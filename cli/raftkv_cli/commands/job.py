@@ -20,6 +20,7 @@ from raftkv_cli.commands.job_check import check
 from raftkv_cli.commands.job_config import config
 from raftkv_cli.commands.job_list import job_list, machines, remove
 from raftkv_cli.commands.job_profile import profile
+from raftkv_cli.commands.job_wait import job_wait
 from raftkv_cli.formats.job import JobDetails, JobHistory, JobStacks, WorkerSteps
 from raftkv_cli.formats.terminal import echo
 from raftkv_cli.options.parameter_types import DURATION, Number
@@ -36,8 +37,6 @@ NO_HEARTBEATS = (
 NO_OWN_WORK = (
     "Note: the workers report no work_seconds, so ranks that wait for each other get equal scores. Use `raftkv job profile {}`"
 )
-WAIT_CODES = {pb.SUCCEEDED: 0, pb.FAILED: 3, pb.CANCELED: 4}
-WAIT_TIMEOUT_CODE = 75
 NO_STACKS = "no stacks from {}: a node answers while its torchrun runs, with raftkv 0.5 or later and diagnosis=cluster"
 NO_WORLD = "job {0} has no running world, so it got no notice. `raftkv job show {0}` shows its state"
 SUCCEEDED = (
@@ -92,7 +91,7 @@ def job() -> None:
 @click.argument("name", metavar="JOB")
 @with_cli_context
 def show(cli: CliContext, /, *, name: str) -> None:
-    """Show the state of a job, its lost time, and the ranks of its nodes."""
+    """Show a job's state, root cause, lost time and ranks."""
 
     async def fetch(client: "Client") -> JobDetails:
         if cli.settings.write_out == "simple":
@@ -115,7 +114,10 @@ def show(cli: CliContext, /, *, name: str) -> None:
 @click.argument("name", metavar="JOB")
 @with_cli_context
 def job_history(cli: CliContext, /, *, name: str) -> None:
-    """Show why the last 16 rounds ended, with the stacks of hung workers."""
+    """Show why the last 16 rounds ended.
+
+    A round that hung has the stack traces of its workers.
+    """
 
     async def fetch(client: "Client") -> JobHistory:
         await _existing(client, name)
@@ -133,13 +135,14 @@ def job_history(cli: CliContext, /, *, name: str) -> None:
     """,
 )
 @click.argument("name", metavar="JOB")
-@click.option("--wait", type=DURATION, default="5s", show_default=True, help="How long the nodes have to answer.")
+@click.option("--wait", type=DURATION, default="5s", show_default=True, help="How long the nodes have to respond.")
 @click.option("--threads", is_flag=True, help="Also show the other Python threads of each worker.")
 @with_cli_context
 def stacks(cli: CliContext, /, *, name: str, wait: float, threads: bool) -> None:
-    """Show where the workers of torchrun are now, the rarest stack first.
+    """Show the current stack traces of torchrun's workers.
 
-    Their processes follow, with their children. The script needs no change. The user needs permission to write the job.
+    The rarest comes first. The workers' processes follow, with their children.
+    The script needs no change. The user needs permission to write the job.
     """
     from raftkv.client.jobs.live_stacks import collect_stacks
 
@@ -173,7 +176,10 @@ def stacks(cli: CliContext, /, *, name: str, wait: float, threads: bool) -> None
 @click.option("--interval", type=DURATION, default="2s", show_default=True, help="Refresh interval of --watch.")
 @with_cli_context
 def steps(cli: CliContext, /, *, name: str, slowest: int, watched: bool, interval: float) -> None:
-    """Show step, step time, stragglers and hangs of the workers that send heartbeats."""
+    """Show steps, step times, stragglers and hangs.
+
+    It lists the workers that send heartbeats.
+    """
 
     async def follow(client: "Client") -> None:
         await _existing(client, name)
@@ -202,7 +208,10 @@ def steps(cli: CliContext, /, *, name: str, slowest: int, watched: bool, interva
 @click.argument("name", metavar="JOB")
 @with_cli_context
 def watch(cli: CliContext, /, *, name: str) -> None:
-    """Print the state of a job each time it changes, until the job is closed or Ctrl-C."""
+    """Print a job's state each time it changes.
+
+    It runs until the job is closed, or until Ctrl-C.
+    """
 
     async def follow(client: "Client") -> None:
         last = await _existing(client, name)
@@ -218,42 +227,6 @@ def watch(cli: CliContext, /, *, name: str) -> None:
                 return
 
     cli.call(follow)
-
-
-@job.command("wait", examples="raftkv job wait mnist --timeout 12h || notify")
-@click.argument("name", metavar="JOB")
-@click.option("--timeout", type=DURATION, help="How long to wait.  [default: no limit]")
-@click.option("--for-start", is_flag=True, help="Also wait for a job that does not exist yet, as in a scheduler's queue.")
-@with_cli_context
-def wait(cli: CliContext, /, *, name: str, timeout: float | None, for_start: bool) -> None:
-    """Wait until a job has ended. A paused or abandoned job has not.
-
-    The exit code is 0 if it has succeeded, 3 if it has failed, 4 if it is canceled, and 75 after the timeout. It is 1 if there is
-    no such job, or if the cluster does not respond at the start.
-    """
-
-    async def follow(client: "Client") -> pb.Standing | None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout):
-                status = await client.rendezvous(name).status()
-                if status.phase == pb.CLOSED:
-                    return status
-                must_exist = status.phase != pb.NO_JOB or not for_start
-                async for status in client.rendezvous(name).watch():
-                    if status.phase == pb.CLOSED:
-                        status.state.since_ms = round(1000 * unix_time())  # a watch has no times
-                        return status
-                    if status.phase == pb.NO_JOB and must_exist:
-                        raise JobNotFoundError
-                    must_exist = status.phase != pb.NO_JOB
-        return None
-
-    status = cli.call(follow)
-    if status is None:
-        echo(f"job {name} has not ended within {timeout:g} s", err=True)
-        raise click.exceptions.Exit(WAIT_TIMEOUT_CODE)
-    cli.show(JobDetails(status))
-    raise click.exceptions.Exit(WAIT_CODES[status.outcome])
 
 
 @job.command("close", tabular=True, examples="raftkv job close mnist --reason 'new code'")
@@ -295,9 +268,10 @@ def reopen(cli: CliContext, /, *, name: str, succeeded: bool) -> None:
 @click.option("--reason", default="", help=REASON_HELP)
 @with_cli_context
 def preempt(cli: CliContext, /, *, name: str, node: str, reason: str) -> None:
-    """Announce a preemption: all nodes agree on a step, finish it, save a checkpoint, and stop.
+    """Send a preemption notice, so that a job saves and stops.
 
-    The job is then paused until its command is run again. With --node, the other nodes go on at once.
+    All nodes agree on a step, finish it, and save a checkpoint.
+    The job is then paused until its command is run again. With --node, the other nodes continue at once.
     """
 
     async def give_notice(client: "Client") -> pb.Standing:
@@ -335,6 +309,7 @@ def readmit(cli: CliContext, /, *, name: str, node: str) -> None:
 job.add_command(check)
 job.add_command(config)
 job.add_command(job_list)
+job.add_command(job_wait)
 job.add_command(machines)
 job.add_command(profile)
 job.add_command(remove)

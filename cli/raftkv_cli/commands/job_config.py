@@ -73,7 +73,10 @@ def delete(cli: CliContext, /, *, job: str, name: str, revision: int | None) -> 
 @click.argument("job")
 @with_cli_context
 def watch(cli: CliContext, /, *, job: str) -> None:
-    """Print all values, and again after each change, separated by an empty line, until Ctrl-C."""
+    """Print all values, and again after each change.
+
+    An empty line separates the listings. It runs until Ctrl-C.
+    """
 
     async def follow(client: "Client") -> None:
         async for settings in client.rendezvous(job).config.watch():

@@ -45,7 +45,13 @@ def _filter_options(command: Callable[..., Any]) -> Callable[..., Any]:
     for option in (
         click.option("--newer-than", type=AGE, help="Only jobs whose state began within this time."),
         click.option("--older-than", type=AGE, help="Only jobs whose state began longer ago."),
-        click.option("--state", "states", type=states, multiple=True, help="Only jobs in this state. Can be repeated."),
+        click.option(
+            "--state",
+            "states",
+            type=states,
+            multiple=True,
+            help="Only jobs in this state; standstill is a stall. Can be repeated.",
+        ),
     ):
         command = option(command)
     return command
@@ -63,7 +69,7 @@ def _filter_options(command: Callable[..., Any]) -> Callable[..., Any]:
 @_filter_options
 @with_cli_context
 def job_list(cli: CliContext, /, **filters: Any) -> None:
-    """List all jobs with their state, number of nodes, and progress."""
+    """List jobs with their state, size and progress."""
 
     async def fetch(client: "Client") -> JobList:
         jobs = pb.ListResponse(jobs=[job for job in await client.jobs() if Filter(**filters).matches(job)])
@@ -93,9 +99,10 @@ def job_list(cli: CliContext, /, **filters: Any) -> None:
 def remove(
     cli: CliContext, /, *, name: str | None, others: tuple[str, ...], with_checkpoints: bool, yes: bool, **filters: Any
 ) -> None:
-    """Remove jobs that are closed or have no nodes, with their checkpoints and keys.
+    """Remove jobs that are closed or have no nodes.
 
-    If one is missing or in use, the others are still removed, and the exit code is 1. No files are deleted.
+    Their keys and checkpoint records are deleted, but no files.
+    If a job is missing or in use, the others are still removed, and the exit code is 1.
     A late node of a removed job trains again.
 
     In place of names, filters select closed jobs, or those in the named states. The command shows them first, and asks.
@@ -157,9 +164,12 @@ async def _is_as_shown(client: "Client", shown: pb.Standing, *, with_checkpoints
 @click.command("machines", cls=Command, tabular=True, examples="raftkv job machines")
 @with_cli_context
 def machines(cli: CliContext, /) -> None:
-    """List the machines that have failed, those with the most jobs first.
+    """List the machines on which jobs have failed.
 
-    It reads the last 16 rounds of each job that you may read. A notice, a growth and a round that counts for no node are no failures.
+    Deaths and signals rank before exceptions. The list is a lead, not proof of bad hardware.
+
+    It reads the last 16 rounds of each job that you may read, so it lacks removed and replaced jobs.
+    A preemption, scaling up, and a round that counts for no node are not failures.
     """
     from raftkv.client.jobs.calls import MACHINES
 

@@ -80,8 +80,9 @@ def _percent(share: float) -> str:
 @click.option("--duration", type=DURATION, default="30s", show_default=True, help="How long to sample, from 1s to 5m.")
 @with_cli_context
 def profile(cli: CliContext, /, *, name: str, duration: float) -> None:
-    """Sample where the workers of torchrun spend their time, and name the rank that the others wait for.
+    """Find the straggler among torchrun's workers.
 
+    It samples where they spend their time, and names the rank that the others wait for.
     The script needs no change. The user needs permission to write the job.
     """
     from raftkv.client.jobs.live_stacks import MAX_SAMPLING_S, SUMS_INTERVAL_S, collect_answers

@@ -352,8 +352,13 @@ class MachineList(Tabular):
         return ["MACHINE", "JOBS", "ROUNDS", "DEATHS", "LAST TIME", "LAST JOB", "LAST CAUSE"], rows
 
     def lines(self, style: OutputStyle) -> Iterator[bytes]:
-        """Keeps the cause, also if it is wider than the terminal."""
+        """Keeps the cause, also if it is wider than the terminal. Scripts rely on the positions of the columns."""
         names, rows = self.table()
+        if style.width:
+            position = names.index("LAST TIME")
+            names.insert(position, "SIGNALS")
+            for row, each in zip(rows, self.message.machines, strict=True):
+                row.insert(position, str(each.signals))
         return columns([names, *style.cells(rows)])
 
     def fields(self) -> Iterator[Field]:
