@@ -133,12 +133,23 @@ groups:
           summary: "{{ $labels.job }}: {{ $value }} % of --max-jobs are in use"
           description: At the limit, closed jobs lose their checkpoints, then new jobs are rejected. Remove old ones with `raftkv job remove`.
       - alert: RaftkvJobDoesNotForm
-        expr: max without (instance, pod) (raftkv_job_ready_nodes{job=~".*etcd.*"} > 0 and raftkv_job_world_size{job=~".*etcd.*"} == 0)
-        for: 10m
+        # Keep the time below join_timeout, after which the nodes give up. A partitioned member keeps an old state.
+        expr: >
+          time() - max without (instance, pod, state) (raftkv_job_state_since_timestamp_seconds{job=~".*etcd.*", state="waiting"}
+          unless ignoring (training_job, state) max_over_time(etcd_server_has_leader{job=~".*etcd.*"}[1m]) == 0) > 300
         labels: {severity: warning}
         annotations:
-          summary: "Training job {{ $labels.training_job }} has waited for its nodes for ten minutes"
+          summary: "Training job {{ $labels.training_job }} has waited for its nodes for five minutes"
           description: "`raftkv job show {{ $labels.training_job }}` names the nodes that are missing."
+      - alert: RaftkvJobAbandoned
+        # The scheduler has five minutes to replace the nodes. The job stays open, so the alert expires after an hour.
+        expr: >
+          (time() - max without (instance, pod) (raftkv_job_state_since_timestamp_seconds{job=~".*etcd.*", state="abandoned"}
+          unless ignoring (training_job, state) max_over_time(etcd_server_has_leader{job=~".*etcd.*"}[1m]) == 0) > 300) < 3900
+        labels: {severity: warning}
+        annotations:
+          summary: "Training job {{ $labels.training_job }} has lost all of its nodes"
+          description: "`raftkv job history {{ $labels.training_job }}` names the cause. Launch the job again, or close it."
       - alert: RaftkvJobFailed
         expr: time() - max without (instance, pod) (raftkv_job_state_since_timestamp_seconds{job=~".*etcd.*", state="failed"}) < 3600
         labels: {severity: warning}
@@ -146,7 +157,6 @@ groups:
           summary: "Training job {{ $labels.training_job }} has failed"
           description: "`raftkv job show {{ $labels.training_job }}` names the cause."
       - alert: RaftkvJobStandsStill
-        # A member that is cut off keeps an old state.
         expr: >
           time() - max without (instance, pod) (raftkv_job_state_since_timestamp_seconds{job=~".*etcd.*", state="standstill"}
           unless ignoring (training_job, state) max_over_time(etcd_server_has_leader{job=~".*etcd.*"}[1m]) == 0) > 900

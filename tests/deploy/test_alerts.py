@@ -9,6 +9,7 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
+from raftkv.client.jobs.options import Options
 from raftkv.server.metrics.calls import WAITING_METHODS
 from tests.docs.pages import ROOT
 from tests.etcd_clients.programs import ETCDCTL_3_4
@@ -57,7 +58,11 @@ CASES = {
     "UnevenVersions": ([{"node1": 'version="9"'}], [{"other": 'version="9"'}]),
     "LoopLag": ([slow("node1")], [fast("node1")]),
     "TooManyJobs": ([{"kept": "8000+0"}], [{"kept": "7999+0"}]),
-    "JobDoesNotForm": ([{}], [{"world_size": "8+0"}, {"ready_nodes": "0+0"}]),
+    "JobDoesNotForm": ([{"since": "1100+0"}], [{"since": "1300+0"}, {"since": "1100+0", "has_leader": "0+0"}]),
+    "JobAbandoned": (
+        [{"since": "1100+0", "state_": 'state="abandoned"'}],
+        [{"since": "500+0", "state_.*node1": 'state="abandoned"', "has_leader.*node1": "0+0"}],
+    ),
     "JobFailed": ([{"since": "1400+0", "state_": 'state="failed"'}], [{}, {"since": "-3000+0", "state_": 'state="failed"'}]),
     "JobStandsStill": (
         [{"since": "500+0", "state_": 'state="standstill"'}],
@@ -134,6 +139,44 @@ def test_every_alert_fires_for_its_fault_only(series, tmp_path):
         for fires, all_changes in ((True, firing), (False, quiet))
         for changes in all_changes
     ]
+    (tmp_path / "cases.yml").write_text(json.dumps({"rule_files": [str(RULES_FILE)], "tests": cases}))
+    subprocess.run([PROMTOOL, "test", "rules", tmp_path / "cases.yml"], check=True)
+
+
+JOIN_MINUTES = round(Options({})["join_timeout"] / 60)
+LIVES = {
+    "success": ([("waiting", 1), ("training", 30), ("succeeded", 90)], []),
+    "requeue": ([("training", 5), ("paused", 90), ("waiting", 2), ("training", 30)], []),
+    "replaced": ([("training", 5), ("abandoned", 4), ("waiting", 2), ("training", 30)], []),
+    "upload": ([("training", 5), ("standstill", 6), ("succeeded", 30)], []),
+    "lost-node": ([("training", 5), ("waiting", JOIN_MINUTES), ("abandoned", 90)], ["DoesNotForm", "Abandoned"]),
+    "hang": ([("training", 5), ("standstill", 30), ("failed", 90)], ["StandsStill", "Failed"]),
+}
+"""The states of a job with their minutes, and the alerts that fire meanwhile."""
+
+
+def promtool_life(name, states, alerts):
+    inputs = {}
+    minutes = 0
+    for state, length in states:
+        values = inputs.setdefault(state, [])
+        values += ["_"] * (minutes - len(values)) + [str(60 * minutes)] * length + ["stale"]
+        minutes += length
+    metric = 'raftkv_job_state_since_timestamp_seconds{{job="etcd",training_job="{}",state="{}"}}'
+    fired = [{"labels": f'{{alertname="RaftkvJob{each}"}}', "value": 1} for each in alerts]
+    expected = {'group by (alertname) (max_over_time(ALERTS{alertstate="firing"}[1d]))': fired, "ALERTS": []}
+    return {
+        "interval": "1m",
+        "input_series": [{"series": metric.format(name, state), "values": " ".join(each)} for state, each in inputs.items()],
+        "promql_expr_test": [
+            {"expr": expr, "eval_time": f"{minutes - 1}m", "exp_samples": each} for expr, each in expected.items()
+        ],
+    }
+
+
+@pytest.mark.skipif(not PROMTOOL.exists(), reason="needs promtool, which make test-slow installs")
+def test_only_a_stuck_job_fires_alerts_and_they_expire(tmp_path):
+    cases = [promtool_life(name, *life) for name, life in LIVES.items()]
     (tmp_path / "cases.yml").write_text(json.dumps({"rule_files": [str(RULES_FILE)], "tests": cases}))
     subprocess.run([PROMTOOL, "test", "rules", tmp_path / "cases.yml"], check=True)
 
