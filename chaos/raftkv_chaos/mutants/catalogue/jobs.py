@@ -361,5 +361,8 @@ MUTANTS = (
         "(join.address if join.temporary_name else join.node) in nodes",
         "False",
     ),
+    _one(
+        "J40", "the success of a node counts for the next round, too", ROUNDS, "Rounds.form", "self._drop_successes()", "pass"
+    ),
 )
 IMPOSSIBLE: tuple[Impossible, ...] = ()

@@ -2,6 +2,7 @@
 
     a world forms -> a rank hangs, and another gives up -> all send readings and join again -> they succeed -> a further launch
 
+In some jobs a node succeeds before its round restarts.
 A fault may end a job at any point. The program then begins the next one.
 """
 
@@ -42,6 +43,8 @@ class HangingJobs(Program):
                 await _all(node.next_round() for node in nodes)
                 if all(node.status and node.status.rules >= 8 and node.round and node.round.number == 1 for node in nodes):
                     await self._hang(job, nodes)
+                if self.rng.random() < 0.5:
+                    await self._restart_after_success(job, nodes)
                 await _all(node.succeed() for node in nodes)
                 await stack.aclose()
                 if (await job.status()).outcome == pb.SUCCEEDED:
@@ -82,6 +85,34 @@ class HangingJobs(Program):
         await asyncio.sleep(self.rng.choice(DELAYS_S))
         await channel_of(node).report(request, together=True)
         await node.next_round()
+
+    async def _restart_after_success(self, job: Rendezvous, nodes: Sequence[Participant]) -> None:
+        """A success holds only for its round, so the node must run its workers again."""
+        early, restarting = self.rng.sample(nodes, 2)
+        await early.succeed()
+        assert early.round is not None
+        token = early.round.token
+        await asyncio.sleep(self.rng.choice(DELAYS_S))
+        failure = self.rng.choice(("", "a worker failed"))
+
+        async def follow(node: Participant) -> None:
+            await node.round_over()
+            await node.next_round()
+
+        async def restart() -> None:
+            await restarting.next_round(failure=failure)
+            world = await job.world()
+            self.cluster.injected["success before a restart"] += 1
+            if world.token != token and any(each.done for each in world.nodes):
+                raise ViolationError("training: a success outlasts its round", f"{early.node} of {job.job}: {world}")
+
+        following = self.loop.create_task(_all(follow(node) for node in nodes if node is not restarting))
+        try:
+            await restart()
+            await following
+        finally:
+            following.cancel()
+            await asyncio.gather(following, return_exceptions=True)
 
     async def _launch_again(self, job: Rendezvous, settings: pb.JobSettings) -> None:
         name, has_identity = self.rng.choice(("n0", "newcomer")), self.rng.random() < 0.3
