@@ -72,7 +72,7 @@ def batch(step: int) -> tuple[torch.Tensor, torch.Tensor]:
 
 def save(path: Path, step: int, model: nn.Module, optimizer: torch.optim.Optimizer) -> None:
     """Replaces the checkpoint atomically: if the job dies meanwhile, the last one remains."""
-    fresh = path.with_suffix(".new")
+    fresh = path.with_suffix(f".{os.urandom(4).hex()}.new")
     torch.save({"step": step, "model": model.state_dict(), "optimizer": optimizer.state_dict()}, fresh)
     fresh.replace(path)
 

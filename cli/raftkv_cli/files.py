@@ -1,11 +1,13 @@
 """Files of commands. A path may name a regular file, a pipe or a device; `-` is stdout or stdin."""
 
 import codecs
+import fcntl
+import glob
 import os
 import shutil
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import BinaryIO
@@ -119,14 +121,45 @@ def _open_synced(path: str, flags: int) -> int:
 def _atomic_file(path: Path) -> Iterator[BinaryIO]:
     if not path.parent.is_dir():
         raise click.UsageError(f"{path.parent} is not an existing directory")
-    part = path.with_name(path.name + ".part")
-    part.unlink(missing_ok=True)  # an existing file would keep its mode
-    try:
-        # Syncs each buffer. If a large file were written to the disk at once, the log of a node on the same disk would wait for it.
-        with open(part, "wb", buffering=SYNCED_BYTES, opener=_open_synced) as file:
-            yield file
-            file.flush()
-            os.fsync(file.fileno())
-        part.rename(path)
-    finally:
-        part.unlink(missing_ok=True)
+    delete_abandoned_parts(path.parent, glob.escape(path.name))
+    with open_part(path) as part:
+        yield part
+        publish_part(part, path)
+
+
+@contextmanager
+def open_part(path: Path) -> Iterator[BinaryIO]:
+    """Opens this writer's own temporary file for `path`, which is deleted unless it is published. Its lock shows that it is in use."""
+    while True:
+        name = path.with_name(f".{path.name}.{os.urandom(4).hex()}.part")
+        try:
+            # Syncs each buffer. If a large file were written at once, the log of a node on the same disk would wait for it.
+            with open(name, "xb", buffering=SYNCED_BYTES, opener=_open_synced) as part:
+                with suppress(OSError):  # on a file system without locks, no file counts as abandoned
+                    fcntl.flock(part, fcntl.LOCK_EX)
+                if name.exists():  # otherwise another writer has deleted it before it was locked
+                    yield part
+                    return
+        finally:
+            name.unlink(missing_ok=True)
+
+
+def publish_part(part: BinaryIO, path: Path) -> None:
+    """Replaces `path` atomically and durably by a file of `open_part`."""
+    part.flush()
+    os.fsync(part.fileno())
+    Path(part.name).rename(path)
+    with suppress(OSError):  # the directory may be write-only, or its file system may not support this
+        directory = os.open(path.parent, os.O_RDONLY)
+        try:
+            os.fsync(directory)
+        finally:
+            os.close(directory)
+
+
+def delete_abandoned_parts(directory: Path, pattern: str) -> None:
+    """Deletes the files of `open_part` whose writers were killed. `pattern` matches their final names."""
+    for name in directory.glob(f".{pattern}.{'[0-9a-f]' * 8}.part"):
+        with suppress(OSError), name.open("r+b") as part:  # NFS needs write access for an exclusive lock
+            fcntl.flock(part, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            name.unlink()

@@ -1,6 +1,7 @@
 """Compares the members of a cluster with the arguments of one `Member`, and changes them where raftkv.membership finds that safe."""
 
 import logging
+import os
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -134,9 +135,12 @@ class Reconciler:
 
 def write_endpoints(file: Path, endpoints: Iterable[str]) -> None:
     """Replaces the file in one step."""
-    fresh = file.with_suffix(".new")
-    fresh.write_text("\n".join(sorted(endpoints)))
-    fresh.replace(file)
+    fresh = file.with_suffix(f".{os.urandom(4).hex()}.new")
+    try:
+        fresh.write_text("\n".join(sorted(endpoints)))
+        fresh.replace(file)
+    finally:
+        fresh.unlink(missing_ok=True)
 
 
 def _has_quorum(client: BlockingClient) -> bool:

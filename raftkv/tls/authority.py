@@ -81,10 +81,12 @@ class Authority:
         except (ValueError, InvalidSignature):
             raise ConfigError(f"{file} was not issued by {self.files(CA)[0]}") from None
         new = self._sign(issuer, old.subject, old.public_key(), [extension.value for extension in old.extensions])
-        fresh = file.with_suffix(".new")
-        fresh.unlink(missing_ok=True)
-        _create(fresh, new.public_bytes(Encoding.PEM), 0o644)
-        fresh.replace(file)
+        fresh = file.with_suffix(f".{os.urandom(4).hex()}.new")
+        try:
+            _create(fresh, new.public_bytes(Encoding.PEM), 0o644)
+            fresh.replace(file)
+        finally:
+            fresh.unlink(missing_ok=True)
         return new
 
     def _issue(self, name: str, user: str, *particular: x509.ExtensionType) -> x509.Certificate:

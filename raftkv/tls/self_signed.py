@@ -84,11 +84,13 @@ def _is_valid(cert_file: Path, key_file: Path, names: list[str], now: datetime) 
 
 def _write(file: Path, content: bytes) -> None:
     """Replaces the file atomically."""
-    fresh = file.with_name(file.name + ".new")
-    fresh.unlink(missing_ok=True)
+    fresh = file.with_name(f"{file.name}.{os.urandom(4).hex()}.new")
     descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    with open(descriptor, "wb") as opened:  # noqa: PTH123 (a descriptor, for its mode)
-        opened.write(content)
-        opened.flush()
-        os.fsync(opened.fileno())
-    fresh.replace(file)
+    try:
+        with open(descriptor, "wb") as opened:  # noqa: PTH123 (a descriptor, for its mode)
+            opened.write(content)
+            opened.flush()
+            os.fsync(opened.fileno())
+        fresh.replace(file)
+    finally:
+        fresh.unlink(missing_ok=True)

@@ -131,6 +131,27 @@ def test_an_old_cluster_with_authentication_is_read_as_root(start_cluster: Start
     assert [one.key for one in everything(target.nodes[0])] == [b"key"]
 
 
+def test_keys_whose_lease_expires_during_an_interruption_are_copied_again_in_their_order(start_cluster):
+    source, target = start_cluster(RaftkvCluster), start_cluster(RaftkvCluster)
+    old, new = source.nodes[0], target.nodes[0]
+    put(old, b"before")
+    for lease in (3, 2, 1):
+        old.caller.ask(rpc.LeaseGrantRequest(TTL=600, ID=lease))
+        put(old, b"lock/%d" % lease, lease=lease)
+    with Conversation([*RAFTKV, *migrate(source, target)]) as running:
+        running.read_until(b"Following the old cluster")
+        put(old, b"lock/3", b"followed", lease=3)
+        target.wait_until(lambda: b"followed" in [one.value for one in everything(new)])
+        running.end(signal.SIGKILL)
+    new.caller.ask(rpc.LeaseRevokeRequest(ID=2))
+    put(old, b"meanwhile")
+    assert "nothing differs" in raftkv([], *migrate(source, target, "--cut-over"))
+    expected, found = everything(old), everything(new)
+    assert [(one.key, one.lease) for one in found] == [(one.key, one.lease) for one in expected]
+    assert orders(found) == orders(expected)
+    assert found[0].version == 1, "earlier keys are not copied again"
+
+
 def test_an_interrupted_migration_continues(start_cluster: StartCluster) -> None:
     source, target = start_cluster(EtcdCluster), start_cluster(RaftkvCluster)
     old, new = source.nodes[0], target.nodes[0]

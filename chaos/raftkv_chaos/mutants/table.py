@@ -1,6 +1,7 @@
 """Writes the results of a campaign: a summary for the manual, a table of all mutants, and found.toml for replaying."""
 
 import json
+import os
 import re
 import tomllib
 from collections import Counter
@@ -119,7 +120,7 @@ def save_record(outcomes: Iterable[MutantOutcome], path: Path = FOUND) -> None:
         fields |= asdict(outcome.find) if outcome.find is not None else {}
         pairs = (f"{name} = {json.dumps(value)}" for name, value in fields.items())  # JSON's escapes are valid in TOML
         lines.append(f"{outcome.mutant.id} = {{ {', '.join(pairs)} }}")
-    draft = path.with_suffix(".new")
+    draft = path.with_suffix(f".{os.getpid()}.new")
     draft.write_text("\n".join(lines) + "\n")
     draft.replace(path)
 

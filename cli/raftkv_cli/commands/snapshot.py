@@ -4,24 +4,34 @@ import asyncio
 import hashlib
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext, redirect_stdout
+from contextlib import AsyncExitStack, contextmanager, nullcontext, redirect_stdout, suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO, NamedTuple
 
 import click
 
 from raftkv.config import parse_cluster, parse_urls
-from raftkv.errors import SnapshotFileError
+from raftkv.errors import RaftKVError, SnapshotFileError
 from raftkv.server.storage.data_dir import close_to_others, hide_new_files
+from raftkv_cli.backups import backup_name, delete_leftovers, list_backups, unused_backup_name, without_highest_revision
 from raftkv_cli.cli_context import CliContext, with_cli_context, write_all
 from raftkv_cli.command import Group
-from raftkv_cli.files import as_regular_file, is_regular_file, open_output
+from raftkv_cli.files import as_regular_file, is_regular_file, open_output, open_part, publish_part
 from raftkv_cli.formats.snapshot import SnapshotStatus
 from raftkv_cli.options.parameter_types import Number, PathType
-from raftkv_cli.processes.signals import keyboard_interrupts, run_interruptible
+from raftkv_cli.processes.signals import cleanup_on_stop, run_interruptible
 from raftkv_cli.progress import ProgressBar
 
+if TYPE_CHECKING:
+    from raftkv.client import Client
+
+CONFIRM_TIMEOUT_S = 3.0
+"""For the linearizable read before a snapshot. An election takes less."""
+_MAY_BE_STALE = (
+    "Warning: the snapshot may be stale, because its member has not confirmed a linearizable read: it may be partitioned or a "
+    "learner, or the cluster has no quorum. Check with: raftkv endpoint status --cluster"
+)
 _FILE = click.argument("file", type=PathType(dir_okay=False))
 _WRITE_BYTES = 512 * 1024
 """Received data that is written at once, on a thread because the disk or a pipe may block.
@@ -57,9 +67,12 @@ def save(cli: CliContext, /, *, file: Path, file_format: str) -> None:
     """Save the data of one member to a file.
 
     A regular file appears only when it is complete and its checksum matches. FILE may also be a pipe, or - for standard output.
+    It prefers an endpoint that a quorum confirms. Without one, it saves anyway, and warns that the data may be stale.
     """
-    with open_output(file) as target:
-        run_interruptible(_download(cli, target, etcd_format=file_format == "etcd"))
+    with cleanup_on_stop(), open_output(file) as target:
+        confirmed = run_interruptible(_save(cli, target, etcd_format=file_format == "etcd"))
+    if confirmed is None:
+        click.echo(_MAY_BE_STALE, err=True)
     click.echo(f"Snapshot saved at {file}", err=not is_regular_file(file))
 
 
@@ -71,47 +84,85 @@ def backup(cli: CliContext, /, *, directory: Path, keep: int) -> None:
     """Save a snapshot in a directory, verify it, and delete the oldest ones.
 
     The file gets its name, raftkv-TIME.snapshot, only after it was read again. If anything fails, no snapshot is deleted.
+    It prefers an endpoint that a quorum confirms. Without one, it saves anyway, warns, and also keeps the highest revision.
     """
     from raftkv.server.replica.backup.restore import snapshot_file_status
 
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     if not close_to_others(directory):
         click.echo(f"Warning: cannot change the mode of {directory}: other users can list its files", err=True)
-    file = directory / f"raftkv-{datetime.now(UTC):%Y%m%dT%H%M%SZ}.snapshot"
-    unchecked = directory / f".{file.name}.unchecked"
-    try:
-        with open_output(unchecked) as target:
-            run_interruptible(_download(cli, target, etcd_format=False))
-        with keyboard_interrupts(), _progress("checked") as report:
-            found = snapshot_file_status(unchecked, report)
-        unchecked.rename(file)
-    finally:
-        unchecked.unlink(missing_ok=True)
+    now = datetime.now(UTC)
+    file = backup_name(directory, now)
+    delete_leftovers(directory, now)
+    earlier = list_backups(directory)  # listed first, so that overlapping backups cannot delete each other
+    with cleanup_on_stop(), open_part(file) as part:
+        confirmed = run_interruptible(_save(cli, part, etcd_format=False))
+        part.flush()
+        with _progress("checked") as report:
+            found = snapshot_file_status(Path(part.name), report)
+        is_current = confirmed is not None and found.revision >= confirmed  # a proxy may have chosen another member
+        if not is_current:
+            click.echo(_MAY_BE_STALE, err=True)
+            file = unused_backup_name(directory, now)
+        publish_part(part, file)
     if cli.settings.write_out == "simple":
         click.echo(f"Snapshot saved at {file}\n{file.name}: ", nl=False)
     cli.show(SnapshotStatus(found.checksum, found.revision, found.keys, found.size))
-    for old in sorted(set(directory.glob("raftkv-[0-9]*Z.snapshot")) - {file}, reverse=True)[keep - 1 :]:
+    backups = [file, *(each for each in earlier if each != file)]
+    expired = backups[keep:]
+    if not is_current:
+        expired = without_highest_revision(expired, kept=backups[:keep])
+    for old in expired:
         try:
             old.unlink(missing_ok=True)
         except OSError as error:
             click.echo(f"Warning: cannot delete {old}: {error.strerror}", err=True)
 
 
-async def _download(cli: CliContext, file: BinaryIO, *, etcd_format: bool) -> None:
+class _Confirmation(NamedTuple):
+    client: "Client"
+    revision: int
+
+
+async def _save(cli: CliContext, file: BinaryIO, *, etcd_format: bool) -> int | None:
+    """Returns the revision that a quorum has confirmed for the member before the download; None: its data may be stale."""
+    async with AsyncExitStack() as stack:
+        of_any = await stack.enter_async_context(cli.client())
+        of_each = [await stack.enter_async_context(cli.client(endpoint)) for endpoint in cli.settings.endpoint_list()]
+        confirmed = await _first_confirmed(of_each)
+        await _download(confirmed.client if confirmed else of_any, file, etcd_format=etcd_format)
+    return confirmed.revision if confirmed else None
+
+
+async def _first_confirmed(clients: "list[Client]") -> _Confirmation | None:
+    found: list[_Confirmation] = []
+
+    async def read(client: "Client") -> None:
+        with suppress(RaftKVError):
+            response = await client.range(b"\0", keys_only=True, timeout=CONFIRM_TIMEOUT_S)
+            found.append(_Confirmation(client, response.header.revision))
+            for each in reads:
+                each.cancel()
+
+    async with asyncio.TaskGroup() as tasks:
+        reads = [tasks.create_task(read(client)) for client in clients]
+    return found[0] if found else None
+
+
+async def _download(client: "Client", file: BinaryIO, *, etcd_format: bool) -> None:
     digest, last, size = hashlib.sha256(), b"", 0
     unwritten = bytearray()
-    async with cli.client() as client:
-        with _progress("received") as report:
-            async for piece in client.snapshot(etcd_format=etcd_format):
-                digest.update(last)
-                last = piece.blob
-                unwritten += last
-                if len(unwritten) >= _WRITE_BYTES:
-                    await asyncio.to_thread(write_all, file, bytes(unwritten))
-                    unwritten = bytearray()
-                size += len(last)
-                report(size, size + piece.remaining_bytes)
-            await asyncio.to_thread(write_all, file, bytes(unwritten))
+    with _progress("received") as report:
+        async for piece in client.snapshot(etcd_format=etcd_format):
+            digest.update(last)
+            last = piece.blob
+            unwritten += last
+            if len(unwritten) >= _WRITE_BYTES:
+                await asyncio.to_thread(write_all, file, bytes(unwritten))
+                unwritten = bytearray()
+            size += len(last)
+            report(size, size + piece.remaining_bytes)
+        await asyncio.to_thread(write_all, file, bytes(unwritten))
     if last != digest.digest():
         raise SnapshotFileError("checksum mismatch: the snapshot was damaged or truncated on its way")
 
@@ -133,7 +184,7 @@ def status(cli: CliContext, /, *, file: Path) -> None:
     """
     from raftkv.server.replica.backup.restore import snapshot_file_status
 
-    with keyboard_interrupts(), as_regular_file(file) as plain, _progress("checked") as report:
+    with cleanup_on_stop(), as_regular_file(file) as plain, _progress("checked") as report:
         found = snapshot_file_status(plain, report)
     cli.show(SnapshotStatus(found.checksum, found.revision, found.keys, found.size))
 
@@ -203,7 +254,7 @@ def restore(
     directory = data_dir if data_dir is not None else Path(f"{name}.raftkv")
     hide_new_files()
     source = nullcontext(file) if file.is_dir() else as_regular_file(file)
-    with keyboard_interrupts(), source as plain, _progress("restored") as report, redirect_stdout(sys.stderr):  # for warnings
+    with cleanup_on_stop(), source as plain, _progress("restored") as report, redirect_stdout(sys.stderr):  # for warnings
         identity = restore_file(plain, directory, new, report, check=not skip_hash_check, salvage=salvage)
     click.echo(f"Restored {file} to {directory}: member {identity.node_id:x} of cluster {identity.cluster_id:x}")
     if len(new.members) == 1:

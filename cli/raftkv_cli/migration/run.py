@@ -9,7 +9,7 @@ from typing import NamedTuple
 import click
 
 from raftkv.client import Client, Watch
-from raftkv.errors import RequestError
+from raftkv.errors import CompactedError, RequestError
 from raftkv.pb import rpc
 from raftkv_cli.migration import MARKER
 from raftkv_cli.migration.leases import LeaseMirror
@@ -52,6 +52,8 @@ class Migration:
         """Copies, follows until `cut_over`, and compares. `following` is called once, with the number of keys copied."""
         async with asyncio.TaskGroup() as tasks:
             leases = tasks.create_task(self._leases.keep())
+            with suppress(CompactedError):  # the next steps report it, if they need that revision
+                await self._rewind_to_expired_keys()
             copied = await self._copy()
             following(copied)
             revision = await self._follow(cut_over)
@@ -62,6 +64,24 @@ class Migration:
         await self._target.end()
         end = await SourceCluster(self._target.client).now()
         return MigrationResult(keys, revision, end.revision, self._leases.count)
+
+    async def _rewind_to_expired_keys(self) -> None:
+        """Copies of leases expire during an interruption, with their keys. Putting only those again would move a lock's holder
+        behind its waiters, so the copy goes back to the creation of the first missing key.
+        """
+        progress = self._target.progress
+        if not progress.at:
+            return
+        await self._leases.compare()
+        await self._leases.renew(everything=True)
+        snapshot = max(progress.snapshot, progress.at)
+        keys = await self._source.keys(snapshot)
+        present = {each.key for each in await SourceCluster(self._target.client).keys(0)}
+        missing = [each.create_revision for each in keys if each.key not in present and each.create_revision <= progress.at]
+        if missing:
+            first = min(missing)
+            later = [each.key for each in keys if each.create_revision >= first and each.key in present]
+            await self._target.rewind(later, snapshot=snapshot, at=first - 1)
 
     async def _copy(self) -> int:
         """Copies the keys as of the snapshot revision; returns their number."""

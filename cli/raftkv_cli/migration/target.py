@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Self
 
 import click
@@ -69,8 +69,14 @@ class TargetCluster:
 
     async def apply(self, revision: int, changes: Sequence[KeyChange]) -> None:
         """Applies the changes of one revision of the old cluster, in one transaction if they fit, and updates the marker."""
+        await self._write(changes, replace(self._progress, at=revision))
+
+    async def rewind(self, keys: Sequence[bytes], *, snapshot: int, at: int) -> None:
+        """Deletes the keys, and then sets the marker back, so that they are copied again."""
+        await self._write([KeyChange(key, None) for key in keys], replace(self._progress, snapshot=snapshot, at=at))
+
+    async def _write(self, changes: Sequence[KeyChange], after: MigrationProgress) -> None:
         known = self._progress
-        after = MigrationProgress(known.source, known.snapshot, revision)
         pieces = list(split_changes(changes)) or [[]]
         for number, piece in enumerate(pieces, 1):
             operations = [await self._operation(change) for change in piece]

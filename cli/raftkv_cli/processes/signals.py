@@ -4,6 +4,7 @@ Ctrl-C ends the process immediately (raftkv_cli.main), unless a command has to c
 
     run_interruptible()    for commands with an event loop: cancels their task
     keyboard_interrupts()  for blocking commands: raises KeyboardInterrupt
+    cleanup_on_stop()      for commands with temporary files: SIGTERM and SIGHUP interrupt them, too
     SignalQueue            for commands that handle signals themselves: `lock` forwards them to its program
 
 Signals that are ignored at the start stay ignored, so `nohup raftkv lock ...` survives the end of its terminal.
@@ -31,6 +32,9 @@ BLOCKED_LOOP_S = 1.0
 Listener = Callable[[int], object]
 Handler = Callable[[int, FrameType | None], object]
 T = TypeVar("T")
+
+_interrupt_handlers: list[Handler] = []
+"""The handlers of Ctrl-C, the innermost last. They are here even if SIGINT is ignored, as in a shell's background job."""
 
 
 def run_interruptible(
@@ -60,8 +64,27 @@ def keyboard_interrupts() -> Iterator[None]:
         signal.signal(signal.SIGINT, exit_immediately)
         raise KeyboardInterrupt
 
-    with _signal_handler(signal.SIGINT, interrupt):
+    with _interrupt_handler(interrupt):
         yield
+
+
+@contextmanager
+def cleanup_on_stop() -> Iterator[None]:
+    """As `keyboard_interrupts`, also for SIGTERM and SIGHUP. After the cleanup, that signal ends the process."""
+    received = 0
+
+    def stop(number: int, frame: FrameType | None) -> None:
+        nonlocal received
+        if not received:  # timeout(1) sends its signal twice
+            received = number
+            _interrupt_handlers[-1](number, frame)
+
+    try:
+        with keyboard_interrupts(), _signal_handler(signal.SIGTERM, stop), _signal_handler(signal.SIGHUP, stop):
+            yield
+    finally:
+        if received:
+            signal.raise_signal(received)
 
 
 class SignalQueue:
@@ -118,7 +141,7 @@ class _CtrlC:
         """Runs the coroutine, and cancels it on Ctrl-C."""
         self._loop = asyncio.get_running_loop()
         self._task = asyncio.current_task()
-        with _signal_handler(signal.SIGINT, self._interrupt):
+        with _interrupt_handler(self._interrupt):
             return await coroutine
 
     def _interrupt(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002 - a signal handler
@@ -140,6 +163,16 @@ def _silence(loop: asyncio.AbstractEventLoop) -> None:
     """Stops the loop from reporting errors and from waiting for threads, such as those in a DNS lookup."""
     loop.set_exception_handler(lambda *_: None)
     loop.set_default_executor(ThreadPoolExecutor())
+
+
+@contextmanager
+def _interrupt_handler(handler: Handler) -> Iterator[None]:
+    _interrupt_handlers.append(handler)
+    try:
+        with _signal_handler(signal.SIGINT, handler):
+            yield
+    finally:
+        _interrupt_handlers.remove(handler)
 
 
 @contextmanager

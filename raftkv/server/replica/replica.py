@@ -201,6 +201,7 @@ class Replica:
         self._leader_client.stop()
         self.peer_rpc.stop()
         self._outgoing.stop()
+        self._incoming.stop()
         self._work.stop(StoppedError)
         self.watches.hold()
         self._history_scheduler.stop()

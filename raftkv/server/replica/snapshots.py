@@ -7,7 +7,7 @@ A view costs nothing except the old files that it keeps. Rows are read and writt
 between the log's own writes.
 """
 
-from asyncio import AbstractEventLoop, Future, TaskGroup, Timeout, sleep, timeout
+from asyncio import AbstractEventLoop, Future, Task, TaskGroup, Timeout, sleep, timeout
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import suppress
@@ -151,6 +151,7 @@ class OutgoingSnapshots:
         self._wake = wake
         self._stopped = False
         self._under_way: set[int] = set()
+        self._streams: set[Task[None]] = set()
         self._needs: dict[int, _Need] = {}
         self.sent: Counter[int] = Counter()
         """The number of snapshots that each node has installed since the start."""
@@ -167,11 +168,15 @@ class OutgoingSnapshots:
             self._under_way.add(message.target)
             self._flush()  # an older state than the announced one would need entries that the log does not keep
             need = self._needs[message.target] = _Need(message.snapshot.index, self._loop.time())
-            self._tasks.create_task(self._stream(message, need), name=f"snapshot to {message.target:x}")
+            stream = self._tasks.create_task(self._stream(message, need), name=f"snapshot to {message.target:x}")
+            self._streams.add(stream)
+            stream.add_done_callback(self._streams.discard)
 
     def stop(self) -> None:
-        """Reports no further results to Raft."""
+        """Cancels the transfers, and reports no further results to Raft."""
         self._stopped = True
+        for stream in sorted(self._streams, key=Task.get_name):
+            stream.cancel()
 
     def compaction_limit(self, index: int, matches: Callable[[], Mapping[int, int]]) -> int:
         """The index up to which the log may be compacted, at most `index`. `matches` returns the followers' match indexes, if
@@ -287,6 +292,7 @@ class IncomingSnapshot:
         self.transfer: SnapshotProgress | None = None
         """The progress while a snapshot is being received."""
         self._receiving = False
+        self._stopped = False
         self._term = 0
         """The term of the leader that sends it."""
         self._stalled: Timeout | None = None
@@ -334,6 +340,12 @@ class IncomingSnapshot:
             self._stalled = None
             self.transfer = self._written = None
             (self.received if installed else self.failed)[message.source] += 1
+
+    def stop(self) -> None:
+        """Ends the wait for an installation, which a stopped replica never finishes. A transfer ends with its connection."""
+        self._stopped = True
+        if self._done is not None and not self._done.done():
+            self._done.set_exception(PeerError("this node is stopping"))
 
     def _give_up(self) -> None:
         """Gives up the current snapshot for one from the leader of a later term, which will send it again. The earlier leader's
@@ -388,6 +400,8 @@ class IncomingSnapshot:
         self._staged = receiver
         self._done = self._loop.create_future()
         try:
+            if self._stopped:
+                raise PeerError("this node is stopping")
             self._components.raft.step(message)
             self._wake()
             # The leader may be deposed, or the snapshot unnecessary by now. The next one must not wait for it.

@@ -84,6 +84,25 @@ def test_a_snapshot_that_raft_has_accepted_is_installed_whatever_becomes_of_its_
     simulate(scenario, snapshot_count=5, catch_up_entries=2)
 
 
+@pytest.mark.parametrize("side", ["sender", "receiver"])
+def test_a_replica_that_stops_leaves_no_task_waiting_for_a_snapshot(side):
+    async def scenario(cluster):
+        leader, follower = await cluster.leader(), await cluster.follower()
+        follower.crash()
+        for number in range(30):
+            await leader.put("key", str(number))
+        follower.start()
+        incoming, accepted = follower.replica.incoming_snapshots, asyncio.get_running_loop().create_future()
+        incoming._wake = lambda: accepted.set_result(asyncio.current_task())
+        incoming._load = lambda _done: None  # the state is large
+        transfer = await accepted
+        (leader if side == "sender" else follower).replica.stop()
+        await asyncio.wait([transfer], timeout=1.0)
+        assert transfer.done()
+
+    simulate(scenario, snapshot_count=5, catch_up_entries=2)
+
+
 def test_an_unnecessary_snapshot_is_rejected_at_once() -> None:
     """Only one is received at a time, so waiting for its installation would delay one that is necessary."""
 
