@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from enum import IntEnum
-from typing import ClassVar
+from typing import Any, ClassVar
 
 
 class Code(IntEnum):
@@ -31,6 +31,17 @@ class RaftKVError(Exception):
     """Base class of all errors that raftkv raises on purpose. `retryable`: the same request may succeed later."""
 
     retryable: ClassVar[bool] = False
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """By default, pickle would pass the text to a constructor that takes fields."""
+        _, args, *state = super().__reduce__()
+        return _unpickle, (type(self), args), *state
+
+
+def _unpickle(kind: type[RaftKVError], args: tuple[object, ...]) -> RaftKVError:
+    error = kind.__new__(kind, *args)
+    super(RaftKVError, error).__init__(*args)
+    return error
 
 
 # --- responses of a server
@@ -167,9 +178,6 @@ class InheritedError(ClientClosedError):
     def __init__(self, what: str = "this object") -> None:
         RaftKVError.__init__(self, f"{what} belongs to the process that forked this one: open another one in this process")
         self.what = what
-
-    def __reduce__(self) -> tuple[type["InheritedError"], tuple[str]]:
-        return type(self), (self.what,)
 
 
 class WaitCancelledError(RaftKVError):
