@@ -7,12 +7,14 @@ import subprocess
 import tempfile
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, ClassVar
 
-from raftkv.client import BlockingClient
+from raftkv.client import BlockingClient, TLSConfig
+from raftkv.client.environment import Access
 from raftkv.embed.process import IsolatedProcess, Process, as_flags
-from raftkv.errors import ArgumentError, LeaseNotFoundError
+from raftkv.errors import ArgumentError, LeaseNotFoundError, NotAllowedError
 from raftkv.recipes.arguments import LeaseId, whole
 from raftkv.testing.link import Link
 from raftkv.testing.servers import RAFTKV, READY_TIMEOUT_S, Node, Servers
@@ -27,6 +29,9 @@ class Cluster(Servers[Node]):
     Args:
         nodes: The number of nodes. Three survive the loss of one.
         options: Flags of `raftkv serve`, such as `{"quota-backend-bytes": "1MiB"}`.
+        user: The user of `end_lease`, and the default of `client`, once authentication is enabled.
+        password: The password of `user`.
+        tls: The TLS settings of clients. The nodes then serve TLS, so `options` must name their certificate.
     """
 
     target: ClassVar[str] = "raftkv"
@@ -34,9 +39,22 @@ class Cluster(Servers[Node]):
     process_type: ClassVar[type[Process]] = IsolatedProcess
     node_type = Node
 
-    def __init__(self, nodes: int = 1, *, options: Mapping[str, object] | None = None) -> None:
+    def __init__(
+        self,
+        nodes: int = 1,
+        *,
+        options: Mapping[str, object] | None = None,
+        user: str | None = None,
+        password: str = "",
+        tls: TLSConfig | None = None,
+    ) -> None:
         size = whole("nodes", nodes, least=1)
         flags = as_flags(options)
+        if not isinstance(tls, TLSConfig | None):
+            raise ArgumentError(f"tls must be a TLSConfig, not {tls!r}")
+        if tls is not None:
+            tls.context()  # otherwise a missing file would look like nodes that never get ready
+        self._access = Access(user=user, password=password, tls=tls)
         super().__init__(Path(tempfile.mkdtemp(prefix="raftkv-")), size=size, options=flags)
         self._pid = os.getpid()
         self._clients_and_links = ExitStack()
@@ -75,7 +93,23 @@ class Cluster(Servers[Node]):
         """A new client, connected directly or through `link`, that is closed with the cluster. `options`: those of BlockingClient."""
         if not isinstance(link, Link | None):
             raise ArgumentError(f"link must be the result of cluster.link(), not {link!r}")
-        return self._clients_and_links.enter_context(BlockingClient((link or self).endpoints, **options))
+        return self._clients_and_links.enter_context(self._connect((link or self).endpoints, **options))
+
+    def environment(self) -> dict[str, str]:
+        """The variables with which `Client()` and the command line reach this cluster."""
+        return replace(self._access, endpoints=",".join(self.endpoints)).environment()
+
+    def _connect(self, endpoints: Sequence[str], **options: Any) -> BlockingClient:
+        options.setdefault("tls", self._access.tls)
+        if "user" not in options:
+            options["user"] = self._access.user
+            options.setdefault("password", self._access.password)
+        return BlockingClient(endpoints, **options)
+
+    def _node(self, number: int, directory: Path) -> Node:
+        node = super()._node(number, directory)
+        node._access = self._access  # noqa: SLF001 (of this package)
+        return node
 
     # --- faults
 
@@ -112,10 +146,16 @@ class Cluster(Servers[Node]):
         Raises:
             LeaseNotFoundError: There is no such lease, or no holder.
         """
-        with BlockingClient(self.endpoints, timeout=READY_TIMEOUT_S) as client:
-            if isinstance(lease, str):
-                holder = client.election(lease).leader()
-                if holder is None or (entry := client.get(holder.token.key)) is None:
-                    raise LeaseNotFoundError(f"no client holds {lease}")
-                lease = entry.lease
-            client.lease_revoke(lease)
+        try:
+            with self._connect(self.endpoints, timeout=READY_TIMEOUT_S) as client:
+                client.lease_revoke(_lease_of(client, lease) if isinstance(lease, str) else lease)
+        except NotAllowedError as error:
+            error.add_note('end_lease needs a user that may revoke the lease: Cluster(user="root", password=...)')
+            raise
+
+
+def _lease_of(client: BlockingClient, name: str) -> int:
+    holder = client.election(name).leader()
+    if holder is None or (entry := client.get(holder.token.key)) is None:
+        raise LeaseNotFoundError(f"no client holds {name}")
+    return entry.lease

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Iterator
+from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 import pytest
@@ -11,22 +12,83 @@ import raftkv.testing
 if TYPE_CHECKING:
     from raftkv.client import BlockingClient
 
+_SETTING = "raftkv_session_cluster"
+_SESSION_CLUSTER = pytest.StashKey["raftkv.testing.Cluster"]()
+_STRAY_CALLS = "raftkv_stray_calls"
+"""A property of a test's report, which also reaches the summary from a worker of xdist."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Registers the settings."""
+    parser.addini(_SETTING, "start one raftkv cluster before collection, for clients created at import", type="bool")
+    parser.addini("raftkv_session_nodes", "the number of its members", default="1")
+
+
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Runs before conftest.py, which may import the application."""
+    _start_session_cluster(early_config)
+
 
 def pytest_configure(config: pytest.Config) -> None:
     """Registers the marker."""
-    config.addinivalue_line("markers", "raftkv(nodes=1, options=None): the arguments of the fixture raftkv_cluster")
+    config.addinivalue_line("markers", "raftkv(nodes=1, options=None, ...): the arguments of the fixture raftkv_cluster")
+    _start_session_cluster(config)  # if a conftest.py has loaded this plugin
+
+
+def _start_session_cluster(config: pytest.Config) -> None:
+    if not config.getini(_SETTING) or _SESSION_CLUSTER in config.stash:
+        return
+    nodes = str(config.getini("raftkv_session_nodes"))
+    if not nodes.isdecimal() or int(nodes) < 1:
+        raise pytest.UsageError(f"raftkv_session_nodes must be a number from 1 on, not {nodes!r}")
+    stack = ExitStack()
+    config.add_cleanup(stack.close)
+    cluster = stack.enter_context(raftkv.testing.Cluster(int(nodes)))
+    _export(cluster, stack.enter_context(pytest.MonkeyPatch.context()))
+    config.stash[_SESSION_CLUSTER] = cluster
+
+
+def _export(cluster: "raftkv.testing.Cluster", patch: pytest.MonkeyPatch) -> None:
+    for name in ("USER", "PASSWORD", "CACERT", "CERT", "KEY"):  # those of another cluster
+        patch.delenv(f"RAFTKV_{name}", raising=False)
+    for name, value in cluster.environment().items():
+        patch.setenv(name, value)
+
+
+def pytest_terminal_summary(terminalreporter: "pytest.TerminalReporter") -> None:
+    """Lists the calls that have missed the cluster of their test."""
+    reports = [each for group in terminalreporter.stats.values() for each in group if isinstance(each, pytest.TestReport)]
+    lines = [f"{each.nodeid}: {value}" for each in reports for name, value in each.user_properties if name == _STRAY_CALLS]
+    if lines:
+        terminalreporter.section("raftkv: calls to another cluster than raftkv_cluster", yellow=True)
+        terminalreporter.line("\n".join(lines))
+        terminalreporter.line(
+            f"Their client was created before the test. Create it without endpoints, set `{_SETTING} = true` in pytest's "
+            "configuration, and give these tests no marker `raftkv`."
+        )
 
 
 @pytest.fixture
 def raftkv_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> "Iterator[raftkv.testing.Cluster]":
-    """A new raftkv cluster, also named by RAFTKV_ENDPOINTS. `@pytest.mark.raftkv(nodes=3)` sets its size."""
+    """A new raftkv cluster, also named by RAFTKV_ENDPOINTS. `@pytest.mark.raftkv(nodes=3)` sets its size.
+
+    With the setting `raftkv_session_cluster`, a test without that marker gets the cluster of the session.
+    """
+    from raftkv.testing.stray_calls import StrayCalls  # noqa: PLC0415 (loads the client)
+
     marker = request.node.get_closest_marker("raftkv", pytest.mark.raftkv.mark)
-    with raftkv.testing.Cluster(*marker.args, **marker.kwargs) as cluster:
-        monkeypatch.setenv("RAFTKV_ENDPOINTS", ",".join(cluster.endpoints))
-        for name in ("USER", "PASSWORD", "CACERT", "CERT", "KEY"):  # those of another cluster
-            monkeypatch.delenv(f"RAFTKV_{name}", raising=False)
+    with ExitStack() as stack:
+        cluster = request.config.stash.get(_SESSION_CLUSTER, None)
+        if cluster is None or marker.args or marker.kwargs:
+            cluster = stack.enter_context(raftkv.testing.Cluster(*marker.args, **marker.kwargs))
+        else:
+            stack.callback(cluster._clients_and_links.close)  # noqa: SLF001 (of this package)
+            stack.callback(cluster.heal)
+        _export(cluster, monkeypatch)
+        stray_calls = StrayCalls(cluster.endpoints, monkeypatch)
         failures = request.session.testsfailed
         yield cluster
+        request.node.user_properties += [(_STRAY_CALLS, line) for line in stray_calls.lines()]
         if request.session.testsfailed > failures:
             sys.stdout.write(cluster.logs())
 

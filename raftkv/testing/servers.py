@@ -9,7 +9,9 @@ import logging
 import shutil
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from inspect import isawaitable, iscoroutine
 from math import inf
 from pathlib import Path
@@ -18,11 +20,12 @@ from typing import ClassVar, Generic, Self, TypeVar
 
 from google.protobuf.message import Message
 
-from raftkv.client import BlockingClient
+from raftkv.client import BlockingClient, TLSConfig
+from raftkv.client.environment import Access
 from raftkv.client.transport.method import MEMBER_LIST, RANGE, STATUS, Method, Response
 from raftkv.clock import SystemClock
 from raftkv.embed.process import SERVE, Process, command_line, member_flags
-from raftkv.errors import ArgumentError, NotReadyError, RaftKVError
+from raftkv.errors import ArgumentError, NotAllowedError, NotReadyError, RaftKVError
 from raftkv.pb import rpc
 from raftkv.testing.ports import Ports
 
@@ -40,6 +43,11 @@ CLOCK = SystemClock()
 class Node:
     """A server: its process and its addresses."""
 
+    _access = Access()
+    """The user and the TLS files for calls to it."""
+    _denies_access = False
+    """Whether it has rejected the user of the last call. Its HTTP pages need none."""
+
     def __init__(self, name: str, *, directory: Path, client_port: int, peer_port: int, host: str = "127.0.0.1") -> None:
         self.name = name
         self.data = directory / name
@@ -51,7 +59,7 @@ class Node:
     @property
     def client_url(self) -> str:
         """The endpoint as a URL."""
-        return f"http://{self.endpoint}"
+        return f"{'http' if self._access.tls is None else 'https'}://{self.endpoint}"
 
     def options(self, initial_cluster: str, state: str = "new") -> dict[str, str]:
         """The flags that make a server this node, by their names."""
@@ -87,14 +95,32 @@ class Node:
         """
         read = rpc.RangeRequest(key=b"\x00", range_end=b"\x00", limit=1, keys_only=True)
         if self._call(RANGE, read, 1.0) is None or (listed := self._call(MEMBER_LIST, rpc.MemberListRequest(), 1.0)) is None:
-            return False
+            return self._denies_access and bool(_page(self.endpoint, "/readyz", self._access.tls))
         return any(member.clientURLs for member in listed.members if listed.header.member_id == member.ID)
 
     def _call(self, method: Method[Response], request: Message, timeout_s: float, *, wait: bool = False) -> Response | None:
         """Returns None if the call fails. Calls to a chosen endpoint write no lines about the connection to the test's log."""
-        with suppress(RaftKVError), BlockingClient(self.endpoint, timeout=timeout_s, wait_for_ready=wait) as client:
-            return client.call(method, request, endpoint=self.endpoint)
-        return None
+        access = self._access
+        try:
+            with BlockingClient(
+                self.endpoint,
+                timeout=timeout_s,
+                wait_for_ready=wait,
+                user=access.user,
+                password=access.password,
+                tls=access.tls,
+            ) as client:
+                return client.call(method, request, endpoint=self.endpoint)
+        except RaftKVError as error:
+            self._denies_access = isinstance(error, NotAllowedError)
+            return None
+
+    def leads(self) -> bool:
+        """Returns whether the node responds, and considers itself the leader."""
+        status = self.status(timeout_s=1.0)
+        if status is None:
+            return self._denies_access and reports_leadership(self.endpoint, self._access.tls)
+        return status.leader != 0 and status.leader == status.header.member_id
 
 
 AnyNode = TypeVar("AnyNode", bound=Node)
@@ -185,7 +211,7 @@ class Servers(Generic[AnyNode]):
         found: list[AnyNode] = []
 
         def search() -> bool:
-            found.extend(node for node in self.nodes if node.process.running and _leads(node))
+            found.extend(node for node in self.nodes if node.process.running and node.leads())
             return bool(found)
 
         self.wait_until(search, "a node leads", timeout_s=timeout_s)
@@ -249,6 +275,23 @@ def _holds(reached: Callable[[], object]) -> bool:
     return bool(result)
 
 
-def _leads(node: Node) -> bool:
-    status = node.status(timeout_s=1.0)
-    return status is not None and status.leader != 0 and status.leader == status.header.member_id
+def reports_leadership(endpoint: str, tls: TLSConfig | None = None) -> bool:
+    """Whether the metrics of a node show that it leads. Unlike its status, they need no user. Blocks."""
+    return "\netcd_server_is_leader 1" in _page(endpoint, "/metrics", tls)
+
+
+def _page(endpoint: str, path: str, tls: TLSConfig | None) -> str:
+    """Empty if the request fails."""
+    if tls is None:
+        connection = HTTPConnection(endpoint, timeout=1.0)
+    else:
+        context = tls.context()
+        context.set_alpn_protocols(["http/1.1"])
+        context.check_hostname &= tls.server_name is None  # http.client can only expect the endpoint's host
+        connection = HTTPSConnection(endpoint, timeout=1.0, context=context)
+    with suppress(OSError, HTTPException), closing(connection):
+        connection.request("GET", path)
+        with connection.getresponse() as response:
+            if response.status == HTTPStatus.OK:
+                return response.read().decode()
+    return ""

@@ -19,7 +19,8 @@ import click
 from raftkv.client import Client
 from raftkv.embed import Member
 from raftkv.embed.process import Process
-from raftkv.errors import ConfigError, RaftKVError
+from raftkv.errors import ConfigError, NotAllowedError, RaftKVError
+from raftkv.testing.servers import reports_leadership
 from raftkv_cli.command import Command
 from raftkv_cli.options.parameter_types import Number, PathType
 
@@ -173,6 +174,10 @@ async def _leader(client: Client, nodes: list[DevNode]) -> str:
     for node in nodes:
         try:
             status = await client.status(node.endpoint, timeout=POLL_INTERVAL_S)
+        except NotAllowedError:
+            if await asyncio.to_thread(reports_leadership, node.endpoint):
+                return node.name
+            continue
         except RaftKVError:
             continue
         if status.leader == status.header.member_id:

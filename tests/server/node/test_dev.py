@@ -153,3 +153,14 @@ def assert_ended(output: str) -> None:
     assert found
     for pid in found:
         assert not Path(f"/proc/{pid}").exists()
+
+
+def test_dev_shows_the_leader_of_a_cluster_with_authentication(tmp_path, base_port, monkeypatch):
+    (tmp_path / "password").write_text("secret")
+    monkeypatch.setenv("RAFTKV_ROOT_PASSWORD_FILE", str(tmp_path / "password"))
+    dev = Dev(tmp_path, base_port, 1)
+    dev.process.start()
+    try:
+        dev.until(r"leader \| n1")
+    finally:
+        dev.process.terminate()

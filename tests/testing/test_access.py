@@ -1,0 +1,87 @@
+"""Test clusters with users and TLS, and the clients that an application creates at import."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from raftkv.client import TLSConfig
+from raftkv.errors import UserEmptyError
+from raftkv.testing import Cluster
+from tests.harness.certificates import Authority
+
+pytestmark = pytest.mark.slow
+
+
+def enable_authentication(client):
+    client.user_add("root", "secret")
+    client.role_add("root")
+    client.user_grant_role("root", "root")
+    client.auth_enable()
+
+
+def test_faults_work_with_a_password_and_client_certificates(tmp_path):
+    authority = Authority(tmp_path)
+    server, own = authority.issue("server"), authority.issue("application")
+    options = {"cert-file": server.cert, "key-file": server.key, "trusted-ca-file": tmp_path / "ca.pem"}
+    tls = TLSConfig(ca_file=tmp_path / "ca.pem", cert_file=own.cert, key_file=own.key)
+    with Cluster(options=options, user="root", password="secret", tls=tls) as cluster:
+        client = cluster.client(cluster.link(), timeout=60)
+        enable_authentication(client)
+        cluster.kill_leader()
+        cluster.heal()
+        held = client.lock("x", ttl=600).acquire()
+        cluster.end_lease("x")
+        cluster.wait_until(held.lost.is_set)
+        with pytest.raises(UserEmptyError):
+            cluster.client(user=None, timeout=60).get("x")
+
+
+def test_only_the_end_of_a_lease_needs_a_user():
+    with Cluster() as cluster:
+        enable_authentication(cluster.client(timeout=60))
+        cluster.kill_leader()
+        cluster.heal()
+        assert cluster.leader() is cluster.nodes[0]
+        with pytest.raises(UserEmptyError, match="user="):
+            cluster.end_lease("x")
+
+
+APPLICATION = """
+from raftkv.client import BlockingClient
+client = BlockingClient(timeout=60)
+client.get("connects")
+"""
+TESTS = """
+from conftest import client
+
+def test_clean_up(raftkv_cluster):
+    client.delete("precious")
+    raftkv_cluster.client(raftkv_cluster.link()).lock("x", ttl=600).acquire()
+    raftkv_cluster.client().put("of the test", "")
+"""
+SHARED = """
+def test_fault(raftkv_cluster):
+    raftkv_cluster.kill_leader()
+
+def test_next(raftkv_client):
+    assert client.endpoints == raftkv_client.endpoints
+    assert not client.lock("x").locked()
+"""
+
+
+@pytest.mark.parametrize("has_setting", [False, True])
+def test_client_from_an_import_uses_the_cluster_of_the_session_or_is_reported(raftkv_node, tmp_path, has_setting):
+    project = tmp_path / "project"
+    project.mkdir()
+    (project / "conftest.py").write_text(APPLICATION)
+    (project / "test_app.py").write_text(TESTS + SHARED * has_setting)
+    (project / "pyproject.toml").write_text("[tool.pytest.ini_options]\n" + "raftkv_session_cluster = true" * has_setting)
+    (of_shell,) = raftkv_node.endpoints
+    environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "RAFTKV_ENDPOINTS": of_shell}
+    command = [sys.executable, "-m", "pytest", "-p", "raftkv.testing.fixtures", "-W", "error"]
+    done = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False, timeout=100)
+    assert done.returncode == 0, done.stdout + done.stderr
+    reported = [line for line in done.stdout.splitlines() if " to 127.0.0.1" in line]
+    assert reported == ([] if has_setting else [f"test_app.py::test_clean_up: DeleteRange to {of_shell}"])
