@@ -163,3 +163,18 @@ def test_holder_that_ignores_the_request_keeps_its_lock(client):
         done = raftkv(client, "hand-over", "deaf", "--without-successor", "--timeout=200ms")
         assert (done.returncode, client.range("deaf/", prefix=True).kvs) == (1, before)
         assert b"has not released it" in done.stderr
+
+
+@pytest.mark.parametrize("kind", ["lock", "semaphore"])
+def test_forced_hand_over_ends_one_stuck_hold_and_no_other(client, kind):
+    name = f"stuck-{kind}"
+    recipe = client.lock(name) if kind == "lock" else client.semaphore(name, 1)
+    with client.lock("beside") as kept:
+        stuck = recipe.acquire()
+        assert stuck.lease == kept.lease
+        force = ("hand-over", name, "--force", "--without-successor")
+        assert raftkv(client, *force, f"--token={stuck.token + 1}").returncode == 1
+        assert stuck.verify()
+        assert raftkv(client, *force).returncode == 0
+        assert stuck.lost.wait(50)
+        assert kept.verify()

@@ -2,6 +2,7 @@
 
 A hand-over is a request: a key beside that of the holder, which the holder watches. Only the holder deletes its own key, after its
 work has stopped. The request has the lease of this command, so it does not outlast the command. Its value is the timeout.
+With --force, the command deletes the holder's key instead.
 """
 
 import asyncio
@@ -31,14 +32,23 @@ REQUEST_TTL_S = 10
     examples="""
     raftkv hand-over scheduler
     raftkv hand-over gpus --token 4711 --timeout 5m
+    raftkv hand-over scheduler --token 4711 --force
     """,
 )
 @click.argument("name")
 @click.option("--token", type=Number(min=1), help="Only the holder with this token, as `raftkv describe` shows it.")
 @click.option("--without-successor", is_flag=True, help="Stop the holder even if no other client waits.")
 @click.option("--timeout", type=DURATION, default="30s", show_default=True, help="Maximum wait for the holder's work to stop.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="End a stuck hold at once by deleting its key. The old holder may still run, and the lock's delay is skipped, "
+    "so only fencing protects your data.",
+)
 @with_cli_context
-def hand_over(cli: CliContext, /, *, name: str, token: int | None, without_successor: bool, timeout: float) -> None:
+def hand_over(
+    cli: CliContext, /, *, name: str, token: int | None, without_successor: bool, timeout: float, force: bool = False
+) -> None:
     """Make a leader or the holder of a lock stop its work and release.
 
     The next client starts only after that, and the holder keeps its other locks. A holder that does not react keeps this one, too,
@@ -51,13 +61,16 @@ def hand_over(cli: CliContext, /, *, name: str, token: int | None, without_succe
         summary, holder = _choose(name, await find_named(client, name), token)
         if not summary.waiting and not without_successor:
             raise click.ClickException(f"no client waits for {name}; to stop its holder anyway, add --without-successor")
-        if not await _request(client, holder, timeout):
+        if force:
+            await _evict(client, holder)
+        elif not await _request(client, holder, timeout):
             state = "Its work may still be stopping, or it ignores the request, as clients of etcd and of earlier versions do"
             if work := (await find_stopping(client, [holder])).get(holder.key):
                 state = f"It is stopping, and waits for {work}"
             raise click.ClickException(
                 f"the holder of {name} has not released it within {timeout:g} s. {state}. "
-                f"`raftkv describe {shlex.quote(name)}` shows its process"
+                f"`raftkv describe {shlex.quote(name)}` shows its process. If it is stuck and its writes are fenced, "
+                f"add --token {holder.token} --force"
             )
         return holder.token
 
@@ -77,6 +90,14 @@ def _choose(name: str, found: "Sequence[Summary]", token: int | None) -> "tuple[
         problem = "several holders" if chosen else f"no holder with token {token}"
         raise click.ClickException(f"{name} has {problem}; take --token from `raftkv describe {shlex.quote(name)}`")
     return chosen[0]
+
+
+async def _evict(client: "Client", holder: "Contender") -> None:
+    """Compares the token, because the client may have released meanwhile, and acquired again with the same key."""
+    from raftkv.recipes.key_names import HAND_OVER
+    from raftkv.recipes.requests import created_at, delete
+
+    await client.txn([created_at(holder.key, holder.token)], [delete(holder.key), delete(holder.key + HAND_OVER)])
 
 
 async def _request(client: "Client", holder: "Contender", timeout_s: float) -> bool:
