@@ -60,6 +60,24 @@ def test_a_cron_writes_each_report_once_and_never_for_a_leader_that_was_replaced
     database.close()
 
 
+def test_shards_spread_over_the_workers_and_return_when_one_leaves(start: Start, client: BlockingClient) -> None:
+    owner_of = runpy.run_path(str(EXAMPLES / "shards.py"))["owner_of"]
+
+    def wait_for_owners(*workers):
+        wanted = {b"examples/results/%d" % shard: owner_of(shard, workers).encode() for shard in range(32)}
+        assert len(set(wanted.values())) == len(workers)
+        with client.tree_cache("examples/results/") as results, results.changes() as changes:
+            next(each for each in changes if {key: entry.value for key, entry in each.entries.items()} == wanted)
+
+    start("shards.py", "a")
+    wait_for_owners("a")
+    second = start("shards.py", "b")
+    wait_for_owners("a", "b")
+    assert client.range("examples/shards/", prefix=True).count == 32
+    second.end(signal.SIGTERM)
+    wait_for_owners("a")
+
+
 def test_settings_change_while_the_service_runs(start: Start, kill_leader: KillLeader, client: BlockingClient) -> None:
     service = start("live_config.py")
     service.read_until(b"Hello! (settings of the cluster)")
