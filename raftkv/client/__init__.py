@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     )
     from raftkv.client.blocking_watch import BlockingLease, BlockingTreeCache, BlockingWatch
     from raftkv.client.client import Client
-    from raftkv.client.elector import BlockingElector, Elector
+    from raftkv.client.elector import BlockingElector, Elector, ElectorStatus
     from raftkv.client.jobs.agent import NodeAgent
     from raftkv.client.jobs.blocking import (
         BlockingHandover,
@@ -126,7 +126,7 @@ else:
         ),
         "raftkv.client.blocking_watch": ("BlockingLease", "BlockingTreeCache", "BlockingWatch"),
         "raftkv.client.client": ("Client",),
-        "raftkv.client.elector": ("BlockingElector", "Elector"),
+        "raftkv.client.elector": ("BlockingElector", "Elector", "ElectorStatus"),
         "raftkv.client.jobs.agent": ("NodeAgent",),
         "raftkv.client.jobs.blocking": (
             "BlockingHandover",
@@ -250,6 +250,7 @@ __all__ = [
     "DoubleBarrier",
     "Election",
     "Elector",
+    "ElectorStatus",
     "Event",
     "Get",
     "GrpcioOptions",

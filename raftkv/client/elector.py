@@ -7,10 +7,11 @@ import asyncio
 import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, suppress
+from dataclasses import dataclass
 from inspect import isawaitable
 from math import inf
 from types import TracebackType
-from typing import Generic, Self, TypeVar
+from typing import Generic, Literal, Self, TypeVar
 
 from raftkv.client import forked, threads
 from raftkv.client.blocking_methods import BlockingTwin
@@ -35,6 +36,21 @@ RETRY_INTERVAL_S = 1.0
 """Pause before the next campaign after an error."""
 Term = TypeVar("Term", Leadership, BlockingLeadership)
 _LOG = ClientLogger("elector", quiet=False)
+
+
+@dataclass(frozen=True, slots=True)
+class ElectorStatus:
+    """An elector at one moment, for status pages and metrics."""
+
+    state: Literal["stopped", "candidate", "leader", "stopping"]
+    """`stopping`: its term has ended, but it keeps its key for work that has not left."""
+    token: int | None = None
+    """The fencing token in the states `leader` and `stopping`."""
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether the state is `leader`."""
+        return self.state == "leader"
 
 
 class _Working(Generic[Term]):
@@ -81,6 +97,7 @@ class Elector:
         self._election = election
         self._get_dispatcher = dispatcher
         self._candidacy = election.campaign(arguments.data(value, "value"), healthy=healthy)
+        self._candidacy._outlasts_refusals = True
         self._on_started, self._on_stopped = on_started_leading, on_stopped_leading
         self._generation = forked.generation()
         self._campaign: asyncio.Task[None] | None = None
@@ -110,6 +127,16 @@ class Elector:
     def leadership(self) -> Leadership | None:
         """The leadership with its fencing token while `is_leader`, otherwise None."""
         return self._pollers.read(self._current, with_token=True)
+
+    @property
+    def status(self) -> ElectorStatus:
+        """For monitoring, from any thread. Unlike `is_leader` and `leadership`, it never delays a hand-over, so it protects no work."""
+        if not self._running:
+            return ElectorStatus("stopped")
+        term = self._leadership
+        if term is None or term._over.done() or term._is_lost_by_clock():
+            return ElectorStatus("candidate")
+        return ElectorStatus("leader" if self._current() is term else "stopping", int(term.token))
 
     def working(self) -> AbstractContextManager[Leadership | None]:
         """For `with elector.working() as leadership:` in any task or thread. On standby, `leadership` is None.
@@ -334,6 +361,11 @@ class BlockingElector(BlockingTwin[Elector]):
         """The leadership with its fencing token while `is_leader`, otherwise None."""
         leadership = self._inner.leadership
         return None if leadership is None else BlockingLeadership(leadership)
+
+    @property
+    def status(self) -> ElectorStatus:
+        """For monitoring, from any thread; see `Elector.status`."""
+        return self._inner.status
 
     def working(self) -> AbstractContextManager[BlockingLeadership | None]:
         """For `with elector.working() as leadership:` in any thread. On standby, `leadership` is None; see `Elector.working`."""

@@ -17,10 +17,12 @@ from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.contenders import Contender
 from raftkv.recipes.health import Health
 from raftkv.recipes.held import Held, describe
+from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.session import LeaseOptions, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.signal import call_back
+from raftkv.recipes.trouble import Trouble
 from raftkv.recipes.waiters import (
     CONFIRM_AFTER_S,
     FRONT,
@@ -40,6 +42,10 @@ from raftkv.recipes.work import Block
 
 AnyHeld = TypeVar("AnyHeld", bound=Held)
 
+REFUSED_PAUSE_S = 3.0
+"""Between the attempts of a waiter that cannot watch. It may begin its turn this much later."""
+_LOG = ClientLogger("elector", quiet=False)
+
 
 async def take_turn(
     session: Session,
@@ -50,10 +56,12 @@ async def take_turn(
     *,
     blocking: bool = True,
     waiting_for: WaitingFor | None = None,
+    outlasts_refusals: bool = False,
 ) -> Position:
     """Adds `key` to the waiters, and returns when none of those in `ahead` is before it. Deletes the key if that fails.
 
-    Adding the key obeys the client's timeout. Waiting for other clients lasts as long as the session.
+    Adding the key obeys the client's timeout. Waiting for other clients lasts as long as the session, and with
+    `outlasts_refusals` also while the cluster refuses its watches or reads.
 
     Raises:
         NotAcquiredError: Another client is before it, and `blocking` is false.
@@ -64,7 +72,13 @@ async def take_turn(
         retry_until_known(lambda: enter(calls, ahead, key, session.lease, value, front=FRONT), within=session.limit)
     )
     try:
-        place = await _wait_for_turn(session, name, entering, ahead, blocking=blocking, waiting_for=waiting_for)
+        try:
+            place = await _wait_for_turn(session, name, entering, ahead, blocking=blocking, waiting_for=waiting_for)
+        except RequestError as error:
+            if not outlasts_refusals or isinstance(error, SessionExpiredError):
+                raise
+            place = (await session.wait(name, entering)).place  # raises if the key itself was refused
+            await session.run(name, _wait_after_refusal(session, name, ahead, place, error))
         session.check(name)  # no work may start under a lease that has ended during the wait
     except BaseException as error:
         session.owners.remove(key)
@@ -97,6 +111,21 @@ async def _wait_for_turn(
     elif await session.run(name, must_wait(session.calls, ahead, entry, late=late)):
         raise NotAcquiredError(name)
     return entry.place
+
+
+async def _wait_after_refusal(session: Session, name: str, ahead: Waiters, place: Position, refusal: RequestError) -> None:
+    """Keeps the key, because a new one costs two writes. Each attempt begins with a read, so it gets its turn without a watch, too."""
+    trouble = Trouble(_LOG, name, failed="cannot wait for its turn", recovered="has its turn")
+    trouble.report(refusal)
+    while trouble.error is not None:
+        await asyncio.sleep(min(session.ttl / 3, REFUSED_PAUSE_S))
+        try:
+            await wait_for_turn(session.store, ahead, place)
+            trouble.end()
+        except SessionExpiredError:
+            raise
+        except RequestError as error:
+            trouble.report(error)
 
 
 async def delete_after(putting: "asyncio.Task[Any]", session: Session, *keys: bytes) -> None:

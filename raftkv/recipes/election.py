@@ -85,6 +85,9 @@ class Leadership(Held):
 class Campaign(Acquirable[Leadership]):
     """A candidacy, for `async with` or `acquire()`."""
 
+    _outlasts_refusals = False
+    """For an elector, which has no caller to raise a refusal to."""
+
     def __init__(
         self,
         sessions: Sessions,
@@ -135,7 +138,16 @@ class Campaign(Acquirable[Leadership]):
 
     async def _acquire(self, session: Session, *, blocking: bool, waiting_for: WaitingFor) -> Leadership:
         key = session.key(self._prefix)
-        place = await take_turn(session, self.name, key, self._ahead, self._value, blocking=blocking, waiting_for=waiting_for)
+        place = await take_turn(
+            session,
+            self.name,
+            key,
+            self._ahead,
+            self._value,
+            blocking=blocking,
+            waiting_for=waiting_for,
+            outlasts_refusals=self._outlasts_refusals,
+        )
         return Leadership(self.name, session, place)
 
 

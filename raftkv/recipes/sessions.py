@@ -18,6 +18,7 @@ from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.protocol import SessionKV, UnaryKV
 from raftkv.recipes.session import UNDO_TIMEOUT_S, UNREACHABLE_ERRORS, LeaseOptions, Session, open_session
 from raftkv.recipes.shared_reads import SharedReads
+from raftkv.recipes.trouble import SharedBackoff
 
 Result = TypeVar("Result")
 Undo = Callable[[], Coroutine[Any, Any, None]]
@@ -45,6 +46,8 @@ class Sessions:
         """Returns whether the watches wait for a new connection. For any thread."""
         self.is_connected: Callable[[], bool] = bool
         """Returns whether the cluster has responded since the last failure."""
+        self.cache_backoff = SharedBackoff()
+        """For the caches that the cluster refuses."""
         self._shared_reads = SharedReads(store)
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._undoing: dict[Undo, tuple[str, asyncio.Task[None]]] = {}

@@ -81,6 +81,7 @@ class TreeCache(KeysAndValues):
         self._opening = self._closed = False
         self._changed: asyncio.Future[None]
         self._limit = sessions.limit
+        self._backoff = sessions.cache_backoff
         self._open_in: int | None = None
         """The id of the process that follows the cluster."""
         self._behind = False
@@ -223,7 +224,7 @@ class TreeCache(KeysAndValues):
                 if self._open_in != os.getpid():
                     return
                 await self._check_history(CONTACT_WAIT_S if timeout is None else min(CONTACT_WAIT_S, timeout / 2))
-            confirming = asyncio.get_running_loop().create_task(self._confirm_until(revision))
+            confirming = asyncio.get_running_loop().create_task(self._confirm_until(revision, patience_s=2 * EVENT_WAIT_S))
             try:
                 while not self._shows(revision):
                     if not await self._wait_for_change():
@@ -264,15 +265,17 @@ class TreeCache(KeysAndValues):
         """Raises CompactedError or FutureRevisionError if the cluster lacks the known revision."""
         return (await calls.range(rpc.RangeRequest(key=self._first, count_only=True, revision=known_revision))).header
 
-    async def _confirm_until(self, revision: int) -> None:
+    async def _confirm_until(self, revision: int, *, patience_s: float = MAX_PAUSE_S) -> None:
         """No event reports a revision that has changed other keys. A progress notification does, but older etcd sends it ahead
         of events, and a slow watch of the same client delays it. A read is certain on every server, but scans the prefix.
+
+        It reads once a notification is `patience_s` late. Beside a watch from a future revision, none arrives at all.
         """
         pause_s = EVENT_WAIT_S
         while not self._shows(revision):
             await asyncio.sleep(pause_s)
             self._wants_progress = self._open_watch is not None and self._open_watch.request_progress()
-            must_read = not self._wants_progress or pause_s == MAX_PAUSE_S
+            must_read = not self._wants_progress or pause_s >= patience_s
             pause_s = min(2 * pause_s, MAX_PAUSE_S)
             if must_read and self.revision < revision and not self._reloading:
                 with suppress(RaftKVError):  # the watch reports what lasts
@@ -372,7 +375,10 @@ class TreeCache(KeysAndValues):
                 self._trouble.report(error)
                 self._was_refused |= self._refusal is not None
                 self._notify()
-                await self._trouble.pause()
+                if self._refusal is None:
+                    await self._trouble.pause()
+                else:
+                    await self._backoff.pause(self._trouble.next_pause_s())
 
     async def _watch(self) -> None:
         """Returns when all keys must be read again."""

@@ -8,6 +8,8 @@ from raftkv.recipes.log import ClientLogger
 
 FIRST_PAUSE_S = 0.125
 MAX_PAUSE_S = 1.0
+SHARED_GAP_S = 0.5
+MAX_SHARED_PAUSE_S = 15.0
 
 
 class Trouble:
@@ -47,3 +49,17 @@ class Trouble:
         self.error = None
         self._logged.clear()
         self._pause_s = FIRST_PAUSE_S
+
+
+class SharedBackoff:
+    """Spaces the retries of several tasks, so that together they leave a quota of requests to the program."""
+
+    def __init__(self) -> None:
+        self._last_at = -inf
+
+    async def pause(self, least_s: float) -> None:
+        """Waits until SHARED_GAP_S after the last scheduled retry, but at most MAX_SHARED_PAUSE_S."""
+        now = asyncio.get_running_loop().time()
+        pause_s = min(max(least_s, self._last_at + SHARED_GAP_S - now), MAX_SHARED_PAUSE_S)
+        self._last_at = now + pause_s
+        await asyncio.sleep(pause_s)

@@ -2,19 +2,20 @@
 
 import asyncio
 import gc
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing
 
 import pytest
 
-from raftkv.client import Diff
+from raftkv.client import Diff, ElectorStatus
 from raftkv.client.transport.method import TXN
-from raftkv.errors import PermissionDeniedError, QuotaExceededError, TooManyOperationsError, TooManyRequestsError
+from raftkv.errors import PermissionDeniedError, QuotaExceededError, RequestError, TooManyOperationsError, TooManyRequestsError
 from raftkv.pb import kv, rpc
 from raftkv_chaos.sim.machine.loop import run
 from tests.client.refusing_cluster import RefusingCluster
 from tests.recipes.memory_cluster import spawn
 
 DENIED = PermissionDeniedError()
+OVER_QUOTA = QuotaExceededError(QuotaExceededError.START)
 BOTH = "calls and watches"
 
 
@@ -334,5 +335,68 @@ def test_a_server_that_restarts_is_removed_only_with_its_last_seat():
             assert not following.done()
             await new.release()
             assert values(await following) == ([], [], [b"address"])
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize(("count", "late_s"), [(1, 1.1), (15, 8)])
+def test_caches_over_the_watch_quota_share_one_rate_of_requests_and_still_follow(count, late_s):
+    async def scenario(cluster, client):
+        async with AsyncExitStack() as stack:
+            stack.enter_context(cluster.refusing(OVER_QUOTA, "watches"))
+            caches = [await stack.enter_async_context(client.tree_cache("x/")) for _ in range(count)]
+            for second in range(20):
+                cluster.calls = []
+                cluster.put(b"x/%d" % second)
+                await asyncio.sleep(1)
+                assert len(cluster.calls) <= 8
+            cluster.put(b"x/last")
+            await asyncio.sleep(late_s)
+            assert all("x/last" in cache for cache in caches)
+
+    simulate(scenario)
+
+
+def test_a_wait_for_other_keys_is_prompt_if_no_progress_notification_arrives(monkeypatch):
+    """A server sends none beside a watch from a future revision."""
+
+    async def scenario(cluster, client):
+        async with client.tree_cache("x/") as cache:
+            await asyncio.sleep(1)
+            monkeypatch.setattr(cache._open_watch, "request_progress", lambda: True)
+            await cache.wait_for(cluster.put(b"other"), timeout=0.1)
+
+    simulate(scenario)
+
+
+def test_standby_electors_over_the_watch_quota_keep_their_keys_and_take_over_in_order():
+    async def scenario(cluster, client):
+        async with AsyncExitStack() as stack:
+            stack.enter_context(cluster.refusing(OVER_QUOTA, "watches"))
+            electors = [await stack.enter_async_context(client.elector("x")) for _ in range(25)]
+            await asyncio.sleep(1)
+            revision = cluster.revision
+            await asyncio.sleep(10)
+            assert (cluster.revision, len(cluster.keys())) == (revision, 25)
+            await electors[0].stop()
+            await asyncio.sleep(3)
+            assert [each.status.state for each in electors] == ["stopped", "leader", *["candidate"] * 23]
+            with pytest.raises(RequestError, match="quota"):
+                await client.election("x").campaign().acquire()
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("attribute", ["status", "leadership"])
+def test_a_reader_delays_a_hand_over_unless_it_reads_the_status(attribute):
+    async def scenario(cluster, client):
+        async with client.elector("x") as first, client.elector("x") as second:
+            await asyncio.sleep(1)
+            token = getattr(first, attribute).token
+            (key,) = (key for key, each in cluster.keys().items() if each.create_revision == token)
+            cluster.put(key + b"+hand-over", b"30")
+            await asyncio.sleep(0.5)
+            assert first.status == (ElectorStatus("candidate") if attribute == "status" else ElectorStatus("stopping", token))
+            assert second.status.is_leader == (attribute == "status")
 
     simulate(scenario)

@@ -108,19 +108,29 @@ def test_slow_reader_gets_its_buffer_before_the_error_of_a_compaction() -> None:
                 cluster.change(b"k", size=BUFFER_BYTES // 10)
                 await asyncio.sleep(0.01)
             cluster.compacted = cluster.revision - 1
+            for revision in range(2, 12):
+                assert await revisions(slow, 1) == [revision]
+                await asyncio.sleep(0.01)  # the error arrives when half of the buffer is read
             with pytest.raises(WatchCompactedError) as caught:
-                await revisions(slow, 20)
+                await revisions(slow, 1)
             assert caught.value.compact_revision == cluster.revision
 
     run(main())
 
 
-def test_progress_reaches_every_watch_and_is_requested_again_on_a_new_stream() -> None:
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_progress_reaches_every_watch_and_is_requested_again_on_a_new_stream(is_lost) -> None:
     async def main() -> None:
         cluster = ClusterInMemory()
         async with cluster.client() as client, client.watch("a") as first, client.watch("b") as second:
+            await asyncio.sleep(1)
             cluster.change(b"c")
+            if is_lost:
+                cluster.only().tell = lambda _response: None
             first.request_progress()
+            if is_lost:
+                await asyncio.sleep(0.1)
+                cluster.only().break_stream()
             for watch in (first, second):
                 batch = await watch.next(timeout=1.0)
                 assert batch is not None
