@@ -5,6 +5,7 @@ An import stands for the module, and for all that it has imported in the server 
     a variable that one of them has read      has another value
     a variable that libraries read in C       has another value, and one of them is compiled or is named in the option
     one of them, or one that they have missed would come from another file
+    a generator that one of them has drawn from has a seed
 
 So `import torch; os.environ["HF_HOME"] = ...` differs only if the program imports a preloaded module that reads HF_HOME afterwards.
 """
@@ -17,12 +18,33 @@ from typing import Any
 
 from raftkv.observer.import_events import ImportEvents, attributes
 from raftkv.preloaded.imports import SCANNED_PREFIXES
-from raftkv.preloaded.record import Module, Record, origin
+from raftkv.preloaded.record import NAMESPACE, Module, Record, origin
 
-READ_IN_C = ("OMP_", "GOMP_", "KMP_", "MKL_", "OPENBLAS_", "GOTO_", "BLIS_", "TF_CPP_", "TORCH_", "ONEDNN_", "MKLDNN_")
+READ_IN_C = ("OMP_", "GOMP_", "KMP_", "MKL_", "OPENBLAS_", "GOTO_", "BLIS_", "TF_CPP_", "TORCH_", "ONEDNN_", "MKLDNN_", "DNNL_")
 """The prefixes of the variables that libraries read when they are loaded, and not through `os.environ`."""
 SET_FOR_ALL = frozenset({"TORCH_NCCL_ASYNC_ERROR_HANDLING", "KMP_DUPLICATE_LIB_OK", "KMP_INIT_AT_FORK"})
 """Exceptions. torchrun sets the first for process groups, and scikit-learn the others for its own copy of OpenMP."""
+READ_LATER = frozenset(
+    {
+        "TORCH_HOME",
+        "TORCH_NCCL_AVOID_RECORD_STREAMS",
+        "TORCH_NCCL_BLOCKING_WAIT",
+        "TORCH_NCCL_COORD_CHECK_MILSEC",
+        "TORCH_NCCL_CUDA_EVENT_CACHE",
+        "TORCH_NCCL_DESYNC_DEBUG",
+        "TORCH_NCCL_DUMP_ON_TIMEOUT",
+        "TORCH_NCCL_ENABLE_MONITORING",
+        "TORCH_NCCL_ENABLE_TIMING",
+        "TORCH_NCCL_HEARTBEAT_TIMEOUT_SEC",
+        "TORCH_NCCL_HIGH_PRIORITY",
+        "TORCH_NCCL_LOG_CPP_STACK_ON_UNCLEAN_SHUTDOWN",
+        "TORCH_NCCL_NAN_CHECK",
+        "TORCH_NCCL_RETHROW_CUDA_ERRORS",
+        "TORCH_NCCL_TRACE_BUFFER_SIZE",
+        "TORCH_NCCL_WAIT_TIMEOUT_DUMP_MILSEC",
+    }
+)
+"""torch reads the first in Python, and the others for each process group (ProcessGroupNCCL.cpp). A read by an import still counts."""
 
 
 class Comparison:
@@ -37,11 +59,13 @@ class Comparison:
         self._record = record
         self._variables: Mapping[str, str] = {}
         self._path: list[str] = []
+        self._seeded: list[str] = []
 
     def add(self, event: Mapping[str, Any]) -> None:
         """Takes the worker's next event. Reads folders."""
         self._variables = event.get("variables", self._variables)
         self._path = event.get("path", self._path)
+        self._seeded = event.get("seeded", self._seeded)
         if not self.difference:
             self.difference = next(self._differences(event), "")
 
@@ -55,9 +79,10 @@ class Comparison:
             return
         new = self._reach(name, self.imported)
         yield from self._other_origins(new)
+        yield from self._seeded_draws(name, new)
         changed = {variable for each in {name, *new} for variable in self._changed_reads(each)}
         if any(map(self._may_read_in_c, new)):
-            changed |= self._changed_with(READ_IN_C) - SET_FOR_ALL
+            changed |= self._changed_with(READ_IN_C) - SET_FOR_ALL - READ_LATER
         if changed:
             yield (
                 f"the program imports {name} with another value of {min(changed)} than the preloader. "
@@ -70,10 +95,20 @@ class Comparison:
                     "preloader. Set it before torchrun starts"
                 )
 
+    def _seeded_draws(self, name: str, new: Mapping[str, Module]) -> Iterator[str]:
+        for generator in self._seeded:
+            for each in sorted({name, *new}):
+                if generator in self._record.modules[each].draws:
+                    yield (
+                        f"the program seeds {generator} before it imports {name}, and the import of {each} draws from that "
+                        "generator. Set the seed after the imports"
+                    )
+
     def _is_in_other_order(self, name: str, variable: str) -> bool:
         """Whether the module depends on a variable that the imports set, and only one of the two processes has set it by then."""
         reads, assignment = self._record.modules[name].reads, self._assignments[variable]
-        may_read = variable in reads or (variable.startswith(READ_IN_C) and self._may_read_in_c(name))
+        is_read_in_c = variable.startswith(READ_IN_C) and variable not in READ_LATER
+        may_read = variable in reads or (is_read_in_c and self._may_read_in_c(name))
         value = self._variables.get(variable, "")
         if not may_read or variable in SET_FOR_ALL or reads.get(variable) == value or name == assignment.module:
             return False
@@ -101,6 +136,8 @@ class Comparison:
             if own == at_first:
                 continue
             preloaded = self._file(name) or at_first  # they differ if a library has extended the path
+            if name in new and new[name].is_namespace:
+                preloaded = NAMESPACE
             if own != preloaded:
                 yield _other_file(name, own, preloaded)
 
@@ -136,7 +173,7 @@ class Comparison:
 def _other_file(name: str, own: str, preloaded: str) -> str:
     return (
         f"the program finds {own or 'no file'} for the module {name}, and the preloader {preloaded or 'none'}. "
-        "Set PYTHONPATH before torchrun starts, or rename your module"
+        "Set PYTHONPATH before torchrun starts, or rename your module or directory"
     )
 
 

@@ -24,8 +24,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-CHOSEN_SEEDS = 2**32
-"""Programs choose seeds below this. Those that torch and NumPy draw have 64 and 128 bits."""
+from raftkv.observer.import_events import CHOSEN_SEEDS
+
 SCANNED_PREFIXES = {"tqdm.utils": "TQDM_", "fsspec.config": "FSSPEC_"}
 """These modules read all variables, and use only those with the prefix. torch imports tqdm, and Kubeflow gives each agent a RANK."""
 
@@ -73,7 +73,7 @@ class Imports:
         for bits in self._bit_generators:
             bits.state = type(bits)().state
         if (numpy_random := sys.modules.get("numpy.random")) is not None:
-            numpy_random.seed()
+            numpy_random.set_state(numpy_random.RandomState().get_state())  # seed() would look like the program's own
         if (torch := sys.modules.get("torch")) is not None:
             torch.default_generator.seed()  # torch.seed() would also give all GPUs one seed
 

@@ -3,12 +3,13 @@
 import builtins
 import os
 import pickle
+import random
 import sys
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from importlib.machinery import PathFinder
+from importlib.machinery import ModuleSpec, NamespaceLoader, PathFinder
 from importlib.util import resolve_name
 from itertools import takewhile
 from pathlib import Path
@@ -19,6 +20,9 @@ from raftkv.clock import unix_time
 from raftkv.log_line import log_line
 from raftkv.observer.import_events import attributes, digest
 from raftkv.preloaded.imports import Imports
+
+NAMESPACE = "a directory without __init__.py"
+"""The origin of every namespace package. Its directories do not matter, because each module in them has its own origin."""
 
 
 @dataclass
@@ -34,6 +38,9 @@ class Module:
     """Also modules that were loaded already."""
     searches: set[str] = field(default_factory=set)
     """Also modules that it has not found, or has only tested for."""
+    draws: set[str] = field(default_factory=set)
+    """The global random generators that it has drawn from, by their modules."""
+    is_namespace: bool = False
 
 
 @dataclass(frozen=True)
@@ -76,7 +83,7 @@ class Record:
 
 
 def origin(name: str, path: Sequence[str]) -> str:
-    """The file that a new process with this path would load; "": none. Any parents of the name are namespace packages."""
+    """The file that a new process with this path would load, or NAMESPACE; "": none. Any parents of the name are namespace packages."""
     for part in name.split("."):
         spec = PathFinder.find_spec(part, path)
         if spec is None:
@@ -84,6 +91,8 @@ def origin(name: str, path: Sequence[str]) -> str:
         if spec.origin is not None:
             return os.path.realpath(spec.origin)
         path = list(spec.submodule_search_locations or ())
+    else:
+        return NAMESPACE
     for finder in takewhile(lambda each: each is not PathFinder, reversed(sys.meta_path)):  # those of editable installations
         with suppress(Exception):
             spec = finder.find_spec(name, None)
@@ -100,6 +109,7 @@ class RecordedImports(Imports):
         self._modules: defaultdict[str, Module] = defaultdict(Module)
         self._assignments: dict[str, Assignment] = {}
         self._path = list(sys.path)
+        self._generators = _generator_states()
         # A module moves to the end when it is complete.
         self._at_start = {"__main__", "__mp_main__", "site", *takewhile("site".__ne__, sys.modules)}
         self._began_at = unix_time()
@@ -108,7 +118,7 @@ class RecordedImports(Imports):
     def load(self, modules: Sequence[str]) -> None:
         for name in modules:
             try:
-                with self._following_imports(), self._following_assignments():
+                with self._following_imports(), self._following_assignments(), self._following_draws():
                     super().load([name])
             except Exception as error:  # noqa: BLE001 (the module's own code)
                 text = f"--rdzv-conf preload: cannot import {name} ({type(error).__name__}: {' '.join(str(error).split())})"
@@ -132,9 +142,9 @@ class RecordedImports(Imports):
     def record(self) -> Record:
         """Call it directly after the imports."""
         modules = {name: self._described(name) for name in sys.modules.keys() - self._at_start}
-        with_files = {name for name, module in modules.items() if module.file}
+        found = {name for name, module in modules.items() if module.file or module.is_namespace}
         searched = {name for module in modules.values() for name in module.searches}
-        names = with_files | (searched - sys.modules.keys())
+        names = found | (searched - sys.modules.keys())
         return Record(
             named=self._named,
             modules=modules,
@@ -149,6 +159,7 @@ class RecordedImports(Imports):
     def _described(self, name: str) -> Module:
         module = self._modules[name]
         spec = attributes(sys.modules[name]).get("__spec__")
+        module.is_namespace = spec is not None and isinstance(spec.loader, NamespaceLoader)
         if spec is None or not spec.has_location or spec.name != name:
             return module
         is_new = False
@@ -179,6 +190,30 @@ class RecordedImports(Imports):
             os.putenv = original
 
     @contextmanager
+    def _following_draws(self) -> Iterator[None]:
+        """Compares the generators at the start and at the end of each module. No public hook runs at its end."""
+        machinery = attributes(sys.modules["importlib._bootstrap"])
+        original = machinery["_load_unlocked"]
+
+        def followed(spec: ModuleSpec) -> Any:
+            self._note_draws(_running_module())
+            try:
+                return original(spec)
+            finally:
+                self._note_draws(spec.name if spec.name in sys.modules else _running_module())  # the importer, if it has failed
+
+        machinery["_load_unlocked"] = followed
+        try:
+            yield
+        finally:
+            machinery["_load_unlocked"] = original
+
+    def _note_draws(self, module: str) -> None:
+        before = self._generators
+        self._generators = _generator_states()
+        self._modules[module].draws.update(name for name, state in before.items() if self._generators.get(name) != state)
+
+    @contextmanager
     def _following_imports(self) -> Iterator[None]:
         """A finder misses the imports of loaded modules, and `__import__` misses `import_module`."""
         original = builtins.__import__
@@ -197,6 +232,22 @@ class RecordedImports(Imports):
             sys.meta_path.remove(self)
             if builtins.__import__ is followed:
                 builtins.__import__ = original
+
+
+def _generator_states() -> dict[str, object]:
+    states: dict[str, object] = {"random": random.getstate()}
+    if numpy_random := _complete_module("numpy.random"):
+        _, words, *position = numpy_random.get_state()
+        states["numpy.random"] = (words.tobytes(), position)
+    if torch := _complete_module("torch"):
+        states["torch"] = torch.default_generator.get_state().tolist()
+    return states
+
+
+def _complete_module(name: str) -> Any:
+    """None until its import has ended."""
+    module = sys.modules.get(name)
+    return None if getattr(attributes(module).get("__spec__"), "_initializing", True) else module
 
 
 def _running_module() -> str:

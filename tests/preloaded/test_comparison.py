@@ -3,7 +3,7 @@
 import os
 import subprocess
 import sys
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -16,8 +16,10 @@ from raftkv.preloaded.trial import SETTLED_S, Trial
 FILES = {
     "site/library.py": "import colorsys, os, space.part\nos.getenv('LIBRARY_HOME')\nos.environ.setdefault('KMP_OWN', '1')\n"
     "try: import optional\nexcept ImportError: pass",
-    "site/hub.py": "import library, os; os.getenv('HUB_HOME'); os.getenv('HUB_TOKEN')",
+    "site/hub.py": "import library, styles, os; os.getenv('HUB_HOME'); os.getenv('HUB_TOKEN')",
+    "site/styles.py": "from random import getrandbits; getrandbits(24)",
     "site/space/part.py": "",
+    "data/optional/rows.csv": "",
     "patched/library.py": "",
     "dependency/colorsys/__init__.py": "",
     "extra/optional.py": "",
@@ -40,8 +42,16 @@ DIFFERENT = {
     "os.putenv('OMP_NUM_THREADS', '77'); import hub": "OMP_NUM_THREADS",
     "os.environ['TORCH_ALLOW_TF32_CUBLAS_OVERRIDE'] = '1'; import hub": "TORCH_ALLOW_TF32_CUBLAS_OVERRIDE",
     "os.environ['ONEDNN_MAX_CPU_ISA'] = 'AVX2'; import hub": "ONEDNN_MAX_CPU_ISA",
+    "os.environ['DNNL_MAX_CPU_ISA'] = 'AVX2'; import hub": "DNNL_MAX_CPU_ISA",
+    "sys.path.append('data'); import hub": "without __init__.py for the module optional",
+    "import random; random.seed(42); import hub": "styles draws",
+    "from random import seed, random; seed('text'); random(); import library, styles": "styles draws",
 }
 SAME = [
+    "import random, styles; random.seed(42); import hub",
+    "import random; random.random(); random.Random(42); import hub",
+    "import random; random.seed(42); import library; random.seed(); import hub",
+    "import library; os.environ.update(TORCH_HOME='x', TORCH_NCCL_BLOCKING_WAIT='1'); import hub",
     "os.environ.update(MASTER_PORT='1', WANDB_PROJECT='mine', HUB_TOKEN='a secret'); import hub",
     "import library; os.environ['LIBRARY_HOME'] = 'x'; import hub",
     "import hub; os.environ.update(OMP_NUM_THREADS='77', LIBRARY_HOME='x'); sys.path.insert(0, 'patched'); import library, struct",
@@ -130,6 +140,48 @@ def test_variable_that_a_preloaded_module_sets_counts_if_the_order_differs(tmp_p
         assert tried(server, f"import {preloaded}").difference() == ""
         assert tried(server, "import careful").difference() == ""
         assert f"setter sets {variable}" in tried(server, f"import {other}").difference()
+
+
+@contextmanager
+def preloaded_library(source):
+    """In the current directory."""
+    Path("tools").mkdir()
+    Path("site").mkdir()
+    Path("site/library.py").write_text(source)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(Path("site").absolute()), prepend=os.pathsep)
+        patch.setenv(ADDRESS, "")
+        with closing(PreloadedServer(["library"], checked=True)) as server:
+            subprocess.run([sys.executable, "-m", "raftkv.preloaded", script("import library")], check=True)
+            yield server
+
+
+@pytest.mark.parametrize(
+    "probe", ["import importlib.util; importlib.util.find_spec('rows')", "try: import rows\nexcept ImportError: pass"]
+)
+def test_data_directory_that_only_the_preloader_takes_for_a_package_is_a_difference(tmp_path, monkeypatch, probe):
+    monkeypatch.chdir(tmp_path)
+    Path("rows").mkdir()
+    with preloaded_library(probe) as server:
+        assert "no file for the module rows" in tried(server, "import library").difference()
+        assert tried(server, "sys.path.append('.'); import library").difference() == ""
+
+
+def test_exempt_variable_counts_if_an_import_reads_it(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with preloaded_library("import os; os.getenv('TORCH_HOME')") as server:
+        assert "TORCH_HOME" in tried(server, "os.environ['TORCH_HOME'] = 'x'; import library").difference()
+
+
+@pytest.mark.torch
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize(("generator", "seed"), [("numpy.random", "seed"), ("torch", "manual_seed")])
+def test_draw_after_the_seed_of_a_library_is_a_difference(tmp_path, monkeypatch, generator, seed):
+    monkeypatch.chdir(tmp_path)
+    with preloaded_library(f"import {generator}; {generator}.rand(1)") as server:
+        assert not server.take_difference()
+        assert f"seeds {generator}" in tried(server, f"import {generator}; {generator}.{seed}(1); import library").difference()
+        assert tried(server, f"import {generator}, library; {generator}.{seed}(1)").difference() == ""
 
 
 def test_module_that_the_program_puts_into_sys_modules_is_a_difference(server):
