@@ -8,6 +8,7 @@ import pytest
 
 from raftkv.bbolt import Database
 from raftkv.pb import rpc
+from raftkv.server.replica.backup.restore import snapshot_file_status
 from raftkv_chaos.rigs.etcd import ETCD, ETCDCTL, EtcdCluster
 from raftkv_chaos.rigs.server_cluster import ServerCluster, ServerNode
 from raftkv_cli.main import run
@@ -114,3 +115,11 @@ def test_data_directory_of_a_killed_etcd_is_restored_with_the_rest_of_its_log(tm
         raftkv("snapshot", "restore", source, "--data-dir", tmp_path / "data")
     with RaftkvCluster(tmp_path / "2", options={"data-dir": str(tmp_path / "data")}) as second:
         assert content(second.nodes[0]) == expected
+
+
+def test_status_counts_a_key_whose_sub_revision_ends_like_a_tombstone(start_cluster, tmp_path):
+    (node,) = start_cluster(RaftkvCluster).nodes
+    puts = [rpc.RequestOp(request_put=rpc.PutRequest(key=b"%d" % sub)) for sub in range(ord("t") + 1)]
+    node.caller.ask(rpc.TxnRequest(success=puts))
+    assert run(["--endpoints", node.endpoint, "snapshot", "save", "--format=etcd", str(tmp_path / "file")]) == 0
+    assert snapshot_file_status(tmp_path / "file", lambda *_: None).keys == len(puts)

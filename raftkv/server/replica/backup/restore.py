@@ -124,7 +124,7 @@ def _etcd_status(file: Path, progress: Progress) -> SnapshotFileStatus:
                 done += len(name) + len(value)
                 if bucket == b"key":
                     revision = REVISION.unpack_from(name)[0]
-                    (live.discard if name.endswith(TOMBSTONE) else live.add)(KeyValue.FromString(value).key)
+                    (live.discard if name[REVISION.size :] == TOMBSTONE else live.add)(KeyValue.FromString(value).key)
             progress(done, database.size)
         return SnapshotFileStatus(checksum, revision, len(live), database.size)
 
