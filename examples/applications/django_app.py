@@ -38,12 +38,11 @@ client = BlockingClient()
 config = client.live_config("example/config/", {"page_size": 20}, keep_last_good=True)
 config.open()
 # disconnect_grace replaces a killed leader in 0.5 s, but also one whose connection broke: so the writes above are fenced.
-# With stop_timeout, a hand-over waits only for `schedule`, and not for the page that reads `is_leader`.
 elector = client.elector("example/scheduler", ttl=5, disconnect_grace=0.5, stop_timeout=60, on_started_leading=schedule)
 
 
 def index(_: HttpRequest) -> JsonResponse:
-    return JsonResponse({"leader": elector.is_leader, "page_size": config.get_int("page_size"), "time": database_time()})
+    return JsonResponse({"leader": elector.status.is_leader, "page_size": config.get_int("page_size"), "time": database_time()})
 
 
 urlpatterns = [path("", index)]

@@ -42,4 +42,4 @@ app = FastAPI(lifespan=lifespan)
 
 @app.get("/")
 async def index() -> dict[str, bool | int]:
-    return {"leader": elector.is_leader, "page_size": config.get_int("page_size")}
+    return {"leader": elector.status.is_leader, "page_size": config.get_int("page_size")}
