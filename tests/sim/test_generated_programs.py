@@ -1,7 +1,9 @@
 """Generated programs: they pass, they call every public method of the recipes, and their checks find planted bugs."""
 
+import asyncio
 import inspect
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing
 from dataclasses import replace
 from itertools import islice, product
 
@@ -9,9 +11,10 @@ import pytest
 from click.testing import CliRunner
 
 import raftkv.client
-from raftkv.client.recipe_methods import RecipeMethods
+from raftkv.client.recipe_methods import RecipeMethods, WaitingKV
 from raftkv.recipes._compat import Callers, Pollers, enabled
 from raftkv.recipes.delivery import Delivery
+from raftkv.recipes.tree_cache import TreeCache
 from raftkv.recipes.work import Work
 from raftkv.testing import Cluster
 from raftkv_chaos.sim.programs.command import explore, programs
@@ -268,3 +271,27 @@ def test_a_cache_that_opens_just_before_an_outage_still_follows_the_cluster():
     program = replace(program_of("tree_cache", steps), delays_s=(0.03,))
     opens_at_s = next(float(line.split()[0]) for line in simulate(program).trace if "open returns" in line)
     assert "TreeCache.get returns b'value'" in "".join(simulate(with_crash(program, opens_at_s)).trace)
+
+
+def finds(found_by, recipe):
+    drawn = (replace(draw_program(seed, [recipe]), faults=(), nodes=1) for seed in range(100))
+    return any(each.violation and each.violation.found_by == found_by for each in map(simulate, drawn))
+
+
+def test_a_cache_that_ignores_deletions_is_found(monkeypatch):
+    original = TreeCache._set
+    monkeypatch.setattr(TreeCache, "_set", lambda cache, key, entry: entry and original(cache, key, entry))
+    assert finds("wrong result", "tree_cache")
+
+
+@pytest.mark.sampled(4)
+@pytest.mark.parametrize("recipe", [each for each in MODELS if each != "counter"])
+def test_a_wait_that_ends_a_second_late_is_found(monkeypatch, recipe):
+    async def late(*args, watch=WaitingKV.watch, **options):
+        async with aclosing(watch(*args, **options)) as responses:
+            async for response in responses:
+                await asyncio.sleep(1)
+                yield response
+
+    monkeypatch.setattr(WaitingKV, "watch", late)
+    assert finds("stalled" if recipe == "barrier" else "late wake-up", recipe)

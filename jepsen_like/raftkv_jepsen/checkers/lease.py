@@ -13,7 +13,8 @@ A lease is known to be ended by `receive` events with f `lease` and value {"id"}
 at any later time, so afterwards no expiry is too late.
 
 A lease may be bound to its client's connection. `receive` events with f `lease_disconnect` and value {"id", "grace"} record when
-that connection closed: the lease then exists for at most `grace` more seconds.
+that connection closed: the lease then exists for at most `grace` more seconds. A keepalive that is called with {"bound": false}
+keeps its whole TTL.
 """
 
 from collections.abc import Iterable, Sequence
@@ -147,6 +148,8 @@ def _operations(*found: Operation | None) -> tuple[Operation, ...]:
 
 def _valid_until(lease: LeaseRecords, renewal: Renewal) -> float:
     """Returns the time until which a promise holds."""
+    if _fields(renewal.operation.argument).get("bound") is False:
+        return renewal.called + renewal.ttl
     return min(renewal.called + renewal.ttl, *(until for closed, until in lease.disconnects if closed >= renewal.called), inf)
 
 

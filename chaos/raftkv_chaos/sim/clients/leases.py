@@ -109,12 +109,12 @@ class Leaseholder(Program):
                         self.recorder.note("invoke", self.process, "lease_keepalive", {"id": lease})
                         self.recorder.note("ok", self.process, "lease_keepalive", {"id": lease, "ttl": promised_s})
 
-    async def keep_alive(self, lease: int) -> bool:
-        """Renews the lease. False if it has certainly expired."""
+    async def keep_alive(self, lease: int, *, plain: bool = False) -> bool:
+        """Renews the lease. False if it has certainly expired. `plain`: on a stream of its own, which does not bind the lease."""
         process = self.process
-        self.recorder.note("invoke", process, "lease_keepalive", {"id": lease})
+        self.recorder.note("invoke", process, "lease_keepalive", {"id": lease, "bound": False} if plain else {"id": lease})
         try:
-            ttl = await self.renew(lease)
+            ttl = await (renew(self.caller, self.target(), lease, self.traffic.timeout_s) if plain else self.renew(lease))
         except (RaftKVError, RefusedError, UnknownOutcomeError) as error:
             self.switch_node()
             self._record_no_response(process, "lease_keepalive", sent=not isinstance(error, RefusedError))
@@ -153,7 +153,8 @@ class BoundLeaseholder(Leaseholder):
             return
         self._disconnect()  # the stream of a process that was killed
         self._current = (lease, self.rng.choice((0.05, 0.3, 1.0)))
-        while self.busy and await self.keep_alive(lease):
+        plain_share = self.rng.choice((0.0, 0.4))  # a plain renewal hides the grace period for a whole TTL
+        while self.busy and await self.keep_alive(lease, plain=self.rng.random() < plain_share):
             if self.rng.random() < 0.1:
                 break
             await asyncio.sleep(self.rng.uniform(0.0, 0.5))

@@ -80,6 +80,18 @@ class Sharer(Holder):
             with suppress(TimeoutError):
                 await cache.wait_for(cache.revision + self.rng.randrange(30), timeout=WAIT_TIMEOUT_S)
             await self._compare(*cache.snapshot())
+        await self._delete_below_cache()
+
+    async def _delete_below_cache(self) -> None:
+        """The revision of a write elsewhere has no event, so the cache must find out that it still lacks the deletion."""
+        key = f"cached/{self.unique()}"
+        await self.client.put(key, "")
+        async with self.client.tree_cache("cached/") as cache:
+            await self.client.delete(key)
+            revision = (await self.client.put("uncached", "")).header.revision
+            await cache.wait_for(revision)
+            if key in cache:
+                raise ViolationError("copy", f"at revision {revision} a tree cache has the deleted key {key}")
 
     async def _configure(self) -> None:
         name, changed = self.unique(), asyncio.Event()

@@ -9,6 +9,7 @@ from math import inf
 from typing import Any, ClassVar
 
 from raftkv.errors import LostError
+from raftkv.recipes.key_names import AT_BARRIER
 from raftkv_chaos.sim.programs.holds import WHOSE, Hold, HoldModel
 from raftkv_chaos.sim.programs.model import TIMEOUTS_S, Call, Model, Task, action
 from raftkv_chaos.sim.programs.program import TTL_S, Steps
@@ -87,6 +88,14 @@ class DoubleBarrierModel(HoldModel):
         if len(self._entries()) < self.program.options["count"]:
             self.report("passed too early", f"{task.name} enters as one of {len(self._entries())}")
         return self.begin(task, held, task.recipe, may_end=True)
+
+    def due(self, keys: list[Any]) -> list[str]:
+        inside = {each.create_revision for each in keys if each.value == AT_BARRIER}
+        if not inside:
+            return [f"{wait} goes on at an empty barrier" for wait in self.pending("enter", "__aenter__", "leave", "__aexit__")]
+        if len(inside) < self.program.options["count"] and not any(each.key.endswith(b"/ready") for each in keys):
+            return []
+        return [f"the key of revision {each} may enter" for each in sorted(inside - {hold.held.token for hold in self.holds})]
 
     async def stalled(self, _judge: Task) -> str:
         if any(self.is_live(hold) or (self.runtime.blocking and hold.keeps_place) for hold in self.holds):

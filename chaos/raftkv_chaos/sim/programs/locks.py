@@ -1,18 +1,21 @@
-"""The models of recipes that are used like a lock, with three rules beside those of all holds.
+"""The models of recipes that are used like a lock, with four rules beside those of all holds.
 
 free place refused   a call that does not wait fails, although all callers at that time would have fitted
 release ignored      `release` ends nothing, although it is meant for a hold without a block
 stalled              a call waits, although all holders and waiting callers would fit
+late wake-up         the key of a waiting call has its turn, and its hold does not begin
 """
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
+from itertools import takewhile
 from math import inf
 from typing import Any, ClassVar
 
 from raftkv.errors import HeldAlreadyError, LostError, NotAcquiredError
 from raftkv.recipes import _compat
+from raftkv.recipes.key_names import HAND_OVER
 from raftkv_chaos.sim.programs.holds import CLEAN_UPS_S, SLOW_CLEAN_UP_S, WHOSE, Hold, HoldModel
 from raftkv_chaos.sim.programs.model import TIMEOUTS_S, Errors, Task, Work, action
 from raftkv_chaos.sim.programs.program import TTL_S, Steps
@@ -73,6 +76,16 @@ class LockModel(HoldModel):
     def waiting(self) -> list[Attempt]:
         """Returns the attempts in progress."""
         return [each for each in self.attempts if each.waits and each.hold is None and each.failed_at == inf]
+
+    def due(self, keys: list[Any]) -> list[str]:
+        line = sorted((each for each in keys if not each.key.endswith(HAND_OVER)), key=lambda each: each.create_revision)
+        begun = {hold.held.token for hold in self.holds}
+        late = [each for each in self.have_turn(line) if each.create_revision not in begun]
+        return [f"{each.key!r} of revision {each.create_revision} has its turn" for each in late if self.waiting()]
+
+    def have_turn(self, line: list[Any]) -> list[Any]:
+        """Returns the keys whose clients need not wait. `line`: all keys, the oldest first."""
+        return line[:1]
 
     async def stalled(self, judge: Task) -> str:
         holders = [hold.source for hold in self.holds if hold.keeps_place]
@@ -216,6 +229,10 @@ class SemaphoreModel(LockModel):
 
     OPTIONS: ClassVar[Mapping[str, Sequence[Any]]] = {"limit": (1, 2, 2, 3, 8), "blocking": (True, True, False)}
 
+    def have_turn(self, line: list[Any]) -> list[Any]:
+        waiting = [each for each in line if b"/line/" in each.key]
+        return waiting[:1] if len(line) - len(waiting) < self.program.options["limit"] else []
+
     def fit(self, sources: list[Any]) -> bool:
         return len(sources) <= int(self.program.options["limit"])
 
@@ -242,6 +259,9 @@ class ReadWriteLockModel(DerivedLockModel):
 
     def acquirable(self, task: Task) -> Any:
         return self.derive(task, "write" if self.tasks.index(task) % 2 else "read")
+
+    def have_turn(self, line: list[Any]) -> list[Any]:
+        return list(takewhile(lambda each: b"/read/" in each.key, line)) or line[:1]
 
     def fit(self, sources: list[Any]) -> bool:
         return len(sources) <= 1 or not any(each in sources for (_, method), each in self.derived.items() if method == "write")

@@ -156,6 +156,7 @@ class Model:
         """The processes that have begun to close their client."""
         self._cancelled: list[object] = []
         self._last_step_at = 0.0
+        self._due_since: dict[str, float] = {}
 
     # --- for each recipe
 
@@ -175,6 +176,10 @@ class Model:
     async def stalled(self, _judge: Task) -> str:
         """Describes what should happen and has not, such as a wait for a free lock; empty if there is nothing."""
         return ""
+
+    def due(self, _keys: list[Any]) -> list[str]:
+        """Describes each wait whose condition holds with these keys. A text stays the same only for one wait and one cause."""
+        return []
 
     async def let_go(self, task: Task) -> None:
         """Releases what the task's process holds outside of blocks. Called until its tasks have ended."""
@@ -335,6 +340,12 @@ class Model:
         """Returns the calls of these methods so far."""
         return [call for call in self.calls if call.method in methods]
 
+    def pending(self, *methods: str) -> list[str]:
+        """Describes the calls of these methods that have not ended."""
+        return [
+            f"{call.method} of {call.task.name} from {call.began:.4f}" for call in self.calls_of(*methods) if call.ended == inf
+        ]
+
     def is_started(self, target: Any) -> bool:
         """Whether it was started or opened after the last call that stops it had ended."""
         starts = [
@@ -401,6 +412,7 @@ class Model:
         while not all(task.finished for task in faults):
             await self.runtime.sleep(POLL_INTERVAL_S)
             self.check()
+            await self._check_wake_ups(judge)
         await self.eventually("stalled", partial(self._busy, judge))
         self.note(judge, "the program lets go")
         self.ending = True
@@ -440,7 +452,18 @@ class Model:
             await self.runtime.sleep(POLL_INTERVAL_S)
             self.check()
 
+    async def _check_wake_ups(self, judge: Task) -> None:
+        """`stalled` judges only the end, and by then a later change or a timeout may have ended a wait that missed its event."""
+        keys = await self.keys(judge) if self.calm else []
+        now = self.runtime.now()
+        due = self.due(keys) if self.calm else []  # a fault may have begun during the read
+        self._due_since = {text: self._due_since.get(text, now) for text in due}
+        for text, since in self._due_since.items():
+            if now - since > self.runtime.settle_s + POLL_INTERVAL_S:
+                self.report("late wake-up", text)
+
     async def _busy(self, judge: Task) -> str:
+        await self._check_wake_ups(judge)
         running = [task for task in self.tasks if not task.finished]
         recent = self.runtime.now() < self._last_step_at + min(self.runtime.settle_s, 0.5)
         if running and (recent or any(task.sleeping for task in running)) and self.runtime.now() < PATIENCE_S / 2:
@@ -448,7 +471,7 @@ class Model:
         for call in self.calls:
             if call.ended == inf and (call.method not in self.WAITS or call.task.process in self.closed):
                 return f"{call.method} of {call.task.name} does not return"
-        return await self.stalled(judge)
+        return await self.stalled(judge) or ", ".join(self._due_since)
 
     async def _end_process(self, closer: Task) -> None:
         tasks = [task for task in self.tasks if task.process == closer.process]

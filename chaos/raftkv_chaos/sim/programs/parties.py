@@ -89,6 +89,12 @@ class PartyModel(HealthModel):
             if first.changed or first.removed:
                 self.report("wrong result", f"diffs() begins with {first}")
 
+    def due(self, keys: list[Any]) -> list[str]:
+        seats = sorted(each.value for each in keys if each.key.endswith(b"-seat"))
+        following = [each for each in self.observers if each.process not in self.closed and self.is_started(each.handle)]
+        late = [each for each in following if not self.runtime.evaluate(each.process, partial(_shows, each.handle, seats))]
+        return [f"observer {self.observers.index(each)} does not show {seats}" for each in late]
+
     async def stalled(self, judge: Task) -> str:
         seats = sorted(each.value for each in await self.keys(judge) if each.key.endswith(b"-seat"))
         for each in self.registrations:

@@ -121,6 +121,12 @@ class QueueModel(HoldModel):
 
     # --- checks
 
+    def due(self, keys: list[Any]) -> list[str]:
+        claimed = {each.key.replace(b"/claims/", b"/items/") for each in keys if b"/claims/" in each.key}
+        free = [each for each in keys if b"/items/" in each.key and each.key not in claimed]
+        waits = self.pending("get", "claim", "__aenter__")
+        return [f"{wait} goes on beside the item of revision {each.mod_revision}" for wait in waits[:1] for each in free[:1]]
+
     async def stalled(self, judge: Task) -> str:
         waiting = [call for call in self.calls_of("get", "claim", "__aenter__", "__enter__") if call.ended == inf]
         if not waiting:

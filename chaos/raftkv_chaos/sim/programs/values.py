@@ -1,5 +1,6 @@
 """The models of the recipes that hold nothing: a counter, and a tree cache."""
 
+from contextlib import aclosing
 from functools import partial
 from typing import Any
 
@@ -64,3 +65,36 @@ class TreeCacheModel(Model):
             found = key in (await call(method)).entries if method == "snapshot" else await call(method, key) is not None
         if not found:
             self.report("wrong result", f"{method}() lacks {key!r} after wait_for()")
+
+    @action(4, prefix=(False, True), then_other=(False, True), stream=("", "", "changes", "diffs"))
+    async def read_own_deletion(self, task: Task, stream: str, *, prefix: bool, then_other: bool) -> None:
+        """`then_other`: it waits for a later write outside of the cache, which no event reports."""
+        key = f"{self.name}/deleted/{len(self.calls)}/".encode()
+        write = partial(self.call, task, self.runtime.client(task.process))
+        wait_for = partial(self.call, task, task.recipe, "wait_for", raises=(RuntimeError,))
+        await write("put", key + b"child", "value")
+        await wait_for((await write("put", key, "value")).header.revision)
+        if stream and not self.runtime.blocking:
+            await self._follow_deletion(task, key, stream)
+        last = await write("delete", key, prefix=prefix)
+        if then_other:
+            last = await write("put", f"beside {self.name}", "")
+        await wait_for(last.header.revision)
+        left = [each for each in (await self.call(task, task.recipe, "snapshot")).entries if each.startswith(key)]
+        if left != ([] if prefix else [key + b"child"]):
+            self.report("wrong result", f"the cache has {left} after the deletion of {key!r}")
+
+    async def _follow_deletion(self, task: Task, key: bytes, method: str) -> None:
+        async with aclosing(self.use(task.recipe, method)()) as stream:
+            following = partial(self.call, task, stream, "__anext__", raises=(StopAsyncIteration,))
+            await following()
+            await self.call(task, self.runtime.client(task.process), "delete", key)
+            if method == "changes":
+                while key in (await following()).entries:
+                    pass
+            else:
+                while key not in [each.key for each in (await following()).removed]:
+                    pass
+
+    def due(self, _keys: list[Any]) -> list[str]:
+        return [f"{wait} goes on after its write" for wait in self.pending("wait_for", "__anext__")]
