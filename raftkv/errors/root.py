@@ -1,7 +1,9 @@
 """gRPC's status codes, the base classes, and the errors that no server sends: configuration, storage, connections, Raft."""
 
+import copyreg
 from collections.abc import Mapping
 from enum import IntEnum
+from types import FunctionType
 from typing import Any, ClassVar
 
 
@@ -32,16 +34,11 @@ class RaftKVError(Exception):
 
     retryable: ClassVar[bool] = False
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        """By default, pickle would pass the text to a constructor that takes fields."""
-        _, args, *state = super().__reduce__()
-        return _unpickle, (type(self), args), *state
-
-
-def _unpickle(kind: type[RaftKVError], args: tuple[object, ...]) -> RaftKVError:
-    error = kind.__new__(kind, *args)
-    super(RaftKVError, error).__init__(*args)
-    return error
+    def __reduce__(self) -> str | tuple[Any, ...]:
+        """Skips a constructor that takes fields, because pickle would pass it the text. Earlier releases can load the result."""
+        if not isinstance(type(self).__init__, FunctionType):
+            return super().__reduce__()
+        return copyreg.__newobj__, (type(self),), {**vars(self), "args": self.args}  # type: ignore[attr-defined] # PEP 307
 
 
 # --- responses of a server

@@ -90,7 +90,7 @@ class Sharer(Holder):
             await self.client.delete(key)
             revision = (await self.client.put("uncached", "")).header.revision
             await cache.wait_for(revision)
-            if key in cache:
+            if key.encode() in cache:
                 raise ViolationError("copy", f"at revision {revision} a tree cache has the deleted key {key}")
 
     async def _configure(self) -> None:
