@@ -95,7 +95,7 @@ def test_used(raftkv_client):
     assert "grpc" not in sys.modules
 """)
     (tmp_path / "test_guide.py").write_text(
-        "\n".join(block.text for block in blocks(ROOT / "docs" / "applications/testing.md"))
+        "\n".join(block.text for block in blocks(ROOT / "docs" / "applications/testing.md") if block.language == "python")
     )
     command = [sys.executable, "-m", "pytest", "-p", "raftkv.testing.fixtures", "--strict-markers", "-W", "error"]
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "RAFTKV_TRANSPORT": "builtin"}
