@@ -58,6 +58,7 @@ def may_call(recipe, method):
         method.lower().replace("_", "").replace("job.", "queue.").replace("seat.", "party.").replace("registration.", "party.")
     )
     name = name.removeprefix("recipemethods.").replace("acquirable.", "lock.")
+    name = name.replace("changingmapping.", "treecache.").replace("keysandvalues.", "treecache.")
     return recipe == next((each for each in MODELS if name.startswith(each.replace("_", ""))), "election")
 
 

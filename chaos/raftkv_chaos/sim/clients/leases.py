@@ -153,11 +153,19 @@ class BoundLeaseholder(Leaseholder):
             return
         self._disconnect()  # the stream of a process that was killed
         self._current = (lease, self.rng.choice((0.05, 0.3, 1.0)))
-        plain_share = self.rng.choice((0.0, 0.4))  # a plain renewal hides the grace period for a whole TTL
-        while self.busy and await self.keep_alive(lease, plain=self.rng.random() < plain_share):
+        if self.rng.random() < 0.4:
+            await self._renew_in_both_ways(lease)
+            return
+        while self.busy and await self.keep_alive(lease):
             if self.rng.random() < 0.1:
                 break
             await asyncio.sleep(self.rng.uniform(0.0, 0.5))
+        self._disconnect()
+
+    async def _renew_in_both_ways(self, lease: int) -> None:
+        """The end of the connection must not shorten the plain renewal. No further renewal follows, because it would hide that."""
+        for plain in self.rng.sample((True, False), 2):
+            await self.keep_alive(lease, plain=plain)
         self._disconnect()
 
     async def renew(self, lease: int) -> int:
