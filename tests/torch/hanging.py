@@ -208,6 +208,13 @@ def trains():
         save(0.1)
 
 
+def runs_out_of_memory():
+    try:
+        raise torch.OutOfMemoryError(f"CUDA out of memory. GPU {RANK} has {RANK + 1}.50 MiB free.")
+    finally:
+        dist.barrier()  # no worker is stopped before its error
+
+
 def prepares_data():
     while RANK == 0:
         save(0.3)

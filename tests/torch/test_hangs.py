@@ -195,6 +195,24 @@ def test_standstill_timeout_without_the_recorder_spares_an_upload_and_ends_a_han
     assert [each.wait() for each in launchers] == [code, code]
 
 
+@pytest.mark.sampled(3)
+@pytest.mark.parametrize(("arguments", "blamed"), [("device item", ""), ("device loader", "a"), ("gloo item", "a")])
+def test_hang_timeout_blames_no_node_whose_worker_may_wait_for_its_device(on, arguments, blamed):
+    program = f"-m raftkv.preloaded {HERE / 'hanging_steps.py'} {arguments}"
+    launcher = on.start("a", "--nproc-per-node=2", program=program, ours="hang_timeout=4")
+    wait_until(lambda: on.job.status().HasField("hang"), launcher)
+    (ended,) = on.job.history().rounds
+    assert (ended.end.machine, "at most a suspect" in ended.reason) == (blamed, not blamed)
+
+
+@pytest.mark.exhaustive
+def test_out_of_memory_on_all_ranks_is_one_error_and_counts_for_no_node(on):
+    launchers = start(on, "runs_out_of_memory", "--nnodes=2 --max-restarts=1", TIMEOUT_S="600")
+    assert [each.wait() for each in launchers] == [0, 0]
+    end = on.job.history().rounds[0].end
+    assert (end.kind, end.counted_node) == (pb.End.SAME_ERROR, "")
+
+
 def test_single_worker_that_trains_is_no_stall(on):
     launcher = on.start(program=f"-m raftkv.preloaded {HERE / 'hanging.py'} trains", ours="standstill_after=1")
     assert launcher.wait() == 0

@@ -193,8 +193,10 @@ class StragglerMonitor:
                 return
             if job.config.legacy:
                 rules.clear_newer_fields(found.hang)
-            suspects = () if job.handovers.current is None else found.suspects
-            message.hangs.add(job=job.name, token=job.rounds.token, hang=found.hang, stacks=found.stacks, suspects=suspects)
+            if job.handovers.current is None:
+                found.ClearField("suspects")
+            found.job, found.token = job.name, job.rounds.token
+            message.hangs.append(found)
             self._proposed_at[job.name] = now
         elif job.diagnosis.hang is not None and _moved_on(job, progress.heartbeats):
             message.hangs.add(job=job.name, token=job.rounds.token)
