@@ -48,7 +48,7 @@ def large_locals():
     def step():
         _tensor = Large()
         os.sched_yield()
-        Path("end").exists()
+        os.access("end", os.F_OK)  # raises nothing: an exception that is being read holds the frames of its traceback
 
     step()
     assert freed == [threading.get_ident()], "a local variable has outlived its function"
