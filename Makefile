@@ -128,7 +128,7 @@ fuzz: $(VENV)/.dev  # bytes and messages from seeds, at both ports and every met
 
 TORCH_VENV ?= .venv-torch
 TORCH_VERSION ?= 2.13.0
-TORCH_PYTEST = $(SCRATCH) $(TORCH_VENV)/bin/python -m pytest -n 3 --dist worksteal -o faulthandler_timeout=0 $(OPTIONS)
+TORCH_PYTEST = CUDA_VISIBLE_DEVICES= $(SCRATCH) $(TORCH_VENV)/bin/python -m pytest -n 3 --dist worksteal -o faulthandler_timeout=0 $(OPTIONS)
 test-training: test-torch types-frameworks test-frameworks test-jax test-torchft  ## torchrun, the Trainer, Lightning, JAX and torchft, under faults
 
 test-torch: $(TORCH_VENV)/.frameworks  # torch's own clients, agents and process groups
@@ -155,6 +155,16 @@ test-frameworks: $(TORCH_VENV)/.frameworks  # Hugging Face's Trainer, Lightning 
 
 test-jax: $(TORCH_VENV)/.frameworks  # processes of JAX that find each other through the cluster
 	$(TORCH_PYTEST) --suite jax $(TESTS)
+
+ON_GPUS = GRPC_ENABLE_FORK_SUPPORT=0 $(SCRATCH) $(TORCH_VENV)/bin/python -m tests.gpu.run
+test-gpu: simulated-gpu  ## the code for CUDA and NCCL: on this machine's GPUs if it has two, otherwise on simulated ones (needs g++)
+	$(ON_GPUS) -m pytest -o faulthandler_timeout=0 $(OPTIONS) --suite gpu $(TESTS)
+
+simulated-gpu: $(TORCH_VENV)/.frameworks  # compiles the simulation into build/, if torch is a CPU build
+	$(TORCH_VENV)/bin/python -m tests.gpu.simulation.build
+
+bench-gpu: simulated-gpu  # what a save copies from the simulated GPUs: docs/reference/gpu-rules.md
+	$(ON_GPUS) -m benchmarks.gpu_saves $(BENCH)
 
 test-newest-torch:  # the torch that `pip install '.[torch]'` gives; its environment has 6 GB
 	$(MAKE) test-torch TORCH_VENV=.venv-newest-torch TORCH_VERSION=2.14.1

@@ -17,6 +17,7 @@ from raftkv_chaos.rigs.etcd import ETCD
 from tests.campaigns import FULL
 
 ENVIRONMENTS = {
+    "gpu": os.environ.get("RAFTKV_TEST_GPUS"),
     "frameworks": find_spec("transformers"),
     "jax": find_spec("torch") and find_spec("jax"),
     "torchft": find_spec("torchft"),
@@ -32,6 +33,7 @@ SUITES = (*ENVIRONMENTS, "slow", "quick")
 """A test with several of these markers belongs to the first."""
 
 MARKED_FOLDERS = {
+    "gpu": "gpu",
     "frameworks": "frameworks",
     "torchft": "torchft",
     "torch": "torch",
