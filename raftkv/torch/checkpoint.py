@@ -30,13 +30,14 @@ from raftkv.torch._loop.moved_entries import MovedEntries
 from raftkv.torch._loop.program import absolute, in_job, log, log_once, this_program
 from raftkv.torch._loop.records import find_checkpoint, read_record, record_checkpoint
 from raftkv.torch._loop.sampler import ELASTIC_SAMPLERS, ElasticSampler
+from raftkv.torch._loop.shared_folder import reporting_free_space
 from raftkv.torch._loop.state import (
     ModelAndOptimizer,
     State,
     for_saving,
 )
 from raftkv.torch._loop.training import log_choice
-from raftkv.torch._loop.verified_state import VerifiedState, check_support, use_device_of
+from raftkv.torch._loop.verified_state import VerifiedState, check_support, has_all_ranks, is_together, use_device_of
 from raftkv.torch._survival.survivors import write_timeout
 from raftkv.training.batches import Position
 from raftkv.training.manifest import Manifest, Progress
@@ -74,7 +75,10 @@ def save(state: State, folder: Folder, step: int, **options: Any) -> str:
     limit_sizes = (lambda *_: None) if program.sizes else program.limit_sizes
     moved = program.moved_entries.get(frozenset(state))
     verified = VerifiedState(state, limit_sizes, has_sampler=bool(ELASTIC_SAMPLERS), moved=moved)
-    dcp.save(verified.prepare_save(location, options), checkpoint_id=location, **options)
+    with reporting_free_space(location):
+        dcp.save(verified.prepare_save(location, options), checkpoint_id=location, **options)
+    if is_together(options) and options.get("storage_writer") is None and not has_all_ranks(location):
+        return location
     if writes:
         saved = replace(saved, serial=last_serial(folder) + 1, diverged=verified.has_diverged)
     together = not options.get("no_dist") and options.get("process_group") is None
@@ -226,6 +230,8 @@ class Loop:
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         self._training.closing = [error]
         self._remaining.close()
+        if error is None:
+            self._training.survivors.window.check()
 
     def close(self) -> None:
         """Ends the training without a checkpoint."""
@@ -266,11 +272,13 @@ class Loop:
             SystemExit: With `ends_step` and status 0, after a checkpoint in which the current step counts as finished.
         """
         run = self._training.run
+        self._training.survivors.window.close()
         if run is None or not ends_step:
             with self.paused():
                 yield from batches
             return
         self._training.end_step(run)
+        self._training.survivors.window.close()
         with self.paused():
             for batch in batches:
                 if run.stops.should_interrupt():

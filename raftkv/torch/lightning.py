@@ -29,6 +29,7 @@ from raftkv.torch._adapters.lightning_state import FrozenLayers, TrainerState
 from raftkv.torch._loop.generators import States, get_states, set_states
 from raftkv.torch._loop.patching import is_older, replaced, unattached
 from raftkv.torch._loop.program import absolute, in_job
+from raftkv.torch._loop.shared_folder import reporting_free_space
 from raftkv.torch._loop.torch_private import check_for_optimizers, check_for_training
 from raftkv.torch._loop.training import TrainingRun, manifest_of, training_run
 from raftkv.torch._survival.finished_step import TrainedWeights
@@ -244,6 +245,17 @@ class RaftkvCallback(Callback):
         self._loaded_in = checkpoint.get(_LOADED_IN)
         self._stopped_job = checkpoint.get(_SHOULD_STOP)
 
+    def on_fit_start(self, trainer: Trainer, _module: Any) -> None:
+        self._run.note_launch(trainer.optimizers)
+
+    def _has_steps_left(self) -> bool:
+        trainer = self._trainer
+        if self._run.saves.has_ended_early or 0 <= self._max_steps <= trainer.global_step:
+            return False
+        if self._entering is None or trainer.max_epochs in {None, -1}:
+            return True
+        return bool(self._entering.epoch + self._entering.epoch_end_due < trainer.max_epochs)
+
     def _run_loop(self, run_loop: Any) -> None:
         trainer = self._trainer
         if self not in trainer.callbacks:  # a LearningRateFinder runs the loop with callbacks of its own
@@ -260,6 +272,8 @@ class RaftkvCallback(Callback):
                 self._watch_hooks()
         with self._data.returning_to_saved_size():
             self._data.check_schedulers()
+        if not self._has_steps_left():
+            self._run.check_relaunch()
         self._run.begin_loop(trainer.global_step)
         self._run.stops.has_replaced_weights = self._changes.enter_context(
             closing(TrainedWeights(trainer.optimizers))
@@ -475,7 +489,7 @@ class RaftkvCallback(Callback):
         resumable = self._started and not weights_only and self in trainer.callbacks and self._entering is None
         if resumable and trainer.global_step != self._run.step:
             self._run.step_done(trainer.global_step)
-        with self._run.steps.saving(), self._run.stops.timing_save():
+        with self._run.steps.saving(), self._run.stops.timing_save(), reporting_free_space(absolute(filepath)):
             self._run.saves.claim_folder()
             if resumable:
                 with private.wrapped(trainer, "dump checkpoint", self._dump):

@@ -25,13 +25,14 @@ from transformers.trainer_utils import PREFIX_CHECKPOINT_DIR, get_last_checkpoin
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters import transformers_private as private
 from raftkv.torch._adapters.transformers_data import OLDEST, TrainerData
-from raftkv.torch._adapters.transformers_state import load_and_verify, load_generators, write_digests
+from raftkv.torch._adapters.transformers_state import has_all_shards, load_and_verify, load_generators, write_digests
 from raftkv.torch._adapters.transformers_survivor import start_survivor
 from raftkv.torch._adapters.transformers_weights import converting_weights
 from raftkv.torch._loop.agreement import any_worker
 from raftkv.torch._loop.generators import States, get_states, preserved, set_states
 from raftkv.torch._loop.patching import is_older, replaced, unattached
 from raftkv.torch._loop.program import in_job, log
+from raftkv.torch._loop.shared_folder import reporting_free_space
 from raftkv.torch._loop.state import parts_of
 from raftkv.torch._loop.torch_private import check_for_optimizers, check_for_training
 from raftkv.torch._loop.training import TrainingRun, manifest_of, training_run
@@ -166,7 +167,7 @@ class RaftkvCallback(TrainerCallback):
             private.OUTPUT_FOLDER: lambda *_, **__: self._folder,
             private.LOAD_WEIGHTS: self._load_weights,
             private.LOAD_BEST_WEIGHTS: self._load_best_weights,
-            private.LOAD_OPTIMIZER: partial(load_and_verify, self._trainer, is_named=not self._run.saves.checkpoints),
+            private.LOAD_OPTIMIZER: self._load_optimizer,
             private.LOAD_GENERATORS: self._load_generators,
             private.LOAD_CALLBACKS: self._load_callback_state,
         }
@@ -196,6 +197,10 @@ class RaftkvCallback(TrainerCallback):
         with converting_weights(self._trainer, str(self._trainer.state.best_model_checkpoint)):
             load()
 
+    def _load_optimizer(self, load: Any, checkpoint: str | None) -> None:
+        self._run.note_launch(parts_of([self._trainer.optimizer], Optimizer))
+        load_and_verify(self._trainer, load, checkpoint, is_named=not self._run.saves.checkpoints)
+
     def _load_generators(self, load: Any, checkpoint: str) -> None:
         if self._after_evaluation:
             set_states(self._after_evaluation)
@@ -211,7 +216,11 @@ class RaftkvCallback(TrainerCallback):
     def on_train_begin(self, _args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
         self._data.begin(state.global_step)
         self._in_epochs = False
+        self._run.note_launch(parts_of([self._trainer.optimizer], Optimizer))
         self._run.begin_loop(state.global_step)
+        is_finished = self._run.saves.has_ended_early or state.global_step >= state.max_steps or self._run.is_at_final_stop
+        if is_finished:
+            self._run.check_relaunch()
         weights = TrainedWeights(parts_of([self._trainer.optimizer], Optimizer))
         self._run.stops.has_replaced_weights = self._changes.enter_context(closing(weights)).are_replaced
         if self._resumed is not None and self._resumed.progress.evaluation_due and self._run.saves.checkpoints:
@@ -221,8 +230,7 @@ class RaftkvCallback(TrainerCallback):
             self._save()
         if self._survivor_timeout_s is not None:
             self._survivor = start_survivor(self._trainer, self._run, self._folder, self._survivor_timeout_s)
-        control.should_training_stop |= self._run.saves.has_ended_early or state.global_step >= state.max_steps
-        control.should_training_stop |= self._run.is_at_final_stop
+        control.should_training_stop |= is_finished
 
     def on_step_begin(self, *_args: Any, **_: Any) -> None:
         if self._rotation_due:
@@ -361,6 +369,7 @@ class RaftkvCallback(TrainerCallback):
             run.saves.amend(progress=replace(run.saves.checkpoints[0].progress, evaluation_due=self._evaluation_due))
         else:
             self._save()
+        run.check_saved()
         trainer = self._trainer
         if trainer.control.should_training_stop and not self._evaluation_due and run.step < trainer.state.max_steps:
             # A callback has decided that while the stop was postponed.
@@ -376,15 +385,20 @@ class RaftkvCallback(TrainerCallback):
         """Rotates only after the manifest is written, so that a complete checkpoint exists at all times."""
         trainer, step = self._trainer, self._trainer.state.global_step
         self._run.section(self._run.steps.saving())
-        self._run.saves.claim_folder()
         location = f"{self._folder}/{PREFIX_CHECKPOINT_DIR}-{step}"
-        with replaced(trainer.args, save_total_limit=None), self._run.stops.timing_save():
-            save(*args, **options)
-        self._run.saves.has_diverged = write_digests(trainer, location)
+        is_new = not Path(location).exists()  # otherwise it may be the best checkpoint, or a user's
+        self._run.saves.claim_folder()
+        with reporting_free_space(location):
+            if is_new:
+                self._run.saves.mark_unfinished(location, step)
+            with replaced(trainer.args, save_total_limit=None), self._run.stops.timing_save():
+                save(*args, **options)
+            self._run.saves.has_diverged = write_digests(trainer, location)
         any_worker(False)  # waits until all have written
         before_evaluation = self._epoch_end.should_evaluate and not trainer.control.should_training_stop
         progress = replace(self._data.at(step), evaluation_due=self._evaluation_due or before_evaluation)
-        self._run.saved(location, progress)
+        if has_all_shards(trainer, location):
+            self._run.saved(location, progress)
         self._evaluated_since_save = self._epoch_ended_since_save = False
         self._rotation_due = True
         if not self._epoch_end_due:  # otherwise a planned stop may overwrite this checkpoint, so the one before must stay

@@ -8,6 +8,7 @@
             ...
 
 The function is never interrupted from outside, because that could tear its state. Its next collective fails instead (abort.py).
+NCCL's collectives do not fail, so a worker that could act on their results is restarted (abort_window.py).
 """
 
 import gc
@@ -17,18 +18,19 @@ import threading
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from functools import wraps
-from typing import ParamSpec, TypeVar
+from typing import NoReturn, ParamSpec, TypeVar
 
 import torch.distributed as dist
 
+from raftkv.clock import SystemClock
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters import accelerate_loops
 from raftkv.torch._launch.agent_link import END, STOPPED, Link, Message, connect_to_agent
 from raftkv.torch._loop.agreement import is_peer_failure
-from raftkv.torch._loop.generators import get_states, set_states
+from raftkv.torch._loop.generators import InitialStates
 from raftkv.torch._loop.program import in_job, log, this_program
 from raftkv.torch._loop.stops import PlannedStop
-from raftkv.torch._loop.torch_private import check_for_staying
+from raftkv.torch._loop.torch_private import check_for_staying, nccl_backends
 from raftkv.torch._survival.abort import Abort, meeting_before_gloo_connects
 from raftkv.torch._survival.handover import KeptState
 
@@ -41,6 +43,9 @@ END_WAIT_S = 30.0
 PROMPT_END_S = 0.2
 """After a kill the end comes within this time. Copying the state meanwhile would delay the offer, and so the next world."""
 ABORT_INTERVAL_S = 0.1
+WINDOW_WAIT_S = 3.0
+"""For a worker to finish the rest of its step, before it is taken to wait for NCCL there."""
+CLOCK = SystemClock()
 _HAS_CALLED = threading.Event()
 """Set at the first call of a decorated function in a job."""
 
@@ -67,7 +72,7 @@ def in_each_world(function: Callable[Arguments, Result]) -> Callable[Arguments, 
         if not in_job() or (link := _link_if_workers_can_stay()) is None:
             return function(*args, **options)
         check_for_staying()
-        drawn, has_accelerator = get_states(), accelerate_loops.knows_a_world()
+        drawn, has_accelerator = InitialStates(), accelerate_loops.knows_a_world()
         with ExitStack() as blocks:
             blocks.enter_context(closing(link))
             blocks.enter_context(meeting_before_gloo_connects())
@@ -77,12 +82,15 @@ def in_each_world(function: Callable[Arguments, Result]) -> Callable[Arguments, 
             while True:
                 with closing(World(link, kept)) as world:
                     try:
-                        return function(*args, **options)
+                        result = function(*args, **options)
+                        kept.window.close()
                     except BaseException as error:
                         if not world.is_ended_by(error):
                             raise
+                    else:
+                        return result
                     world.move_on()
-                set_states(drawn)  # so that a survivor draws what a new worker does, as in `random_split`
+                drawn.restore()  # so that a survivor draws what a new worker does, as in `random_split`
                 if not has_accelerator:
                     accelerate_loops.forget_world()
 
@@ -130,6 +138,7 @@ class World:
         if by_peer and not self._heard.is_set():
             self._handover.collective_failed()
         self._kept.end_loops()
+        self._kept.window.open()
         if self._planned:
             self._link.send(STOPPED)
         elif by_peer and not self._heard.wait(PROMPT_END_S):
@@ -167,10 +176,28 @@ class World:
         if self._ended:
             self._kept.seal()
         self._heard.set()
+        deadline = CLOCK.now() + WINDOW_WAIT_S
         while self._ended:
             self._abort.interrupt()
+            if nccl_backends():
+                if self._kept.window.request_abort():
+                    self._kept.select_device()
+                    self._abort.abort_nccl()
+                elif CLOCK.now() > deadline:
+                    _exit_for_restart()
             if self._left.wait(ABORT_INTERVAL_S):
                 return
+
+
+def _exit_for_restart() -> NoReturn:
+    """A thread that waits for the GPU runs no signal handler. The round has ended, so this exit is no further failure."""
+    with suppress(OSError):
+        log(
+            f"rank {os.environ['RANK']} is restarted: its world has ended outside the forward and backward pass of"
+            " checkpoint.steps, where the program could use the result of an aborted NCCL collective",
+            on_any_worker=True,
+        )
+    os._exit(1)
 
 
 def _enter(world: Message) -> None:

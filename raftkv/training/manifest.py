@@ -79,6 +79,17 @@ class World:
 
 
 @dataclass(frozen=True, slots=True)
+class Launch:
+    """The settings with which a world has begun a training."""
+
+    command: str
+    """A digest of the script's name and arguments."""
+    hyperparameters: dict[str, str]
+    """Of the optimizers, before the load."""
+    world: World
+
+
+@dataclass(frozen=True, slots=True)
 class Manifest:
     """Describes a complete checkpoint."""
 
@@ -131,6 +142,10 @@ class Manifest:
     """Set if the program has stopped the training, perhaps for a time limit. That stop holds only within the run of this world."""
     failed_epoch_end: int = 0
     """The last step of an epoch whose end has failed in a world that had trained that step, so that going back cannot help."""
+    launch: Launch | None = None
+    """None: unknown, as up to 0.7 and from `checkpoint.save`."""
+    followed: bool = False
+    """On a training's last checkpoint: whether the program has begun a later training."""
 
     def write(self) -> None:
         """Writes the manifest atomically."""
@@ -197,6 +212,9 @@ def read(location: str) -> Manifest | None:
         parts = {"location": location, "folder": folder, "progress": Progress(**progress)}
         if content.get("stopped_in"):
             parts["stopped_in"] = World(**_known(World, content["stopped_in"]))
+        if content.get("launch"):
+            launch = content["launch"]
+            parts["launch"] = Launch(launch["command"], {**launch["hyperparameters"]}, World(**_known(World, launch["world"])))
         return Manifest(**_known(Manifest, content) | parts)
     except (KeyError, TypeError, AttributeError) as error:
         raise ValueError(f"not a manifest: {error!r}") from None
@@ -301,6 +319,13 @@ def exists(location: str) -> bool:
     return bool(_remote(location).exists(location)) if is_url(location) else Path(location).exists()
 
 
+def exists_now(location: str) -> bool:
+    """For a file that another process has just written, because fsspec caches listings."""
+    if is_url(location):
+        _remote(location).invalidate_cache()
+    return exists(location)
+
+
 def matches(folder: str, pattern: str) -> list[str]:
     """The locations below a folder that match a glob pattern."""
     if not is_url(folder):
@@ -338,11 +363,15 @@ def write_file(path: str, data: bytes) -> None:
         return
     temporary = Path(f"{path}.{uuid.uuid4().hex}.tmp")
     temporary.parent.mkdir(parents=True, exist_ok=True)
-    with temporary.open("wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.replace(path)
+    try:
+        with temporary.open("wb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+        temporary.replace(path)
+    except BaseException:
+        temporary.unlink(missing_ok=True)
+        raise
 
 
 def open_file(path: str) -> IO[bytes]:

@@ -179,7 +179,7 @@ def choose_from_other_job(training: Training, record: Record) -> Choice:
 def warning_about(training: Training, others: Sequence[Manifest], unknown: Sequence[str]) -> str:
     """The warning for a training that starts from nothing beside checkpoints; `unknown`: those without a manifest."""
     start = f"WARNING: job {training.job} starts from nothing, although {training.folder} has"
-    if foreign := [each for each in others if each.job != training.job]:
+    if foreign := [each for each in others if each.job != training.job and not each.unfinished]:
         latest = max(foreign, key=lambda each: each.step)
         return (
             f"{start} checkpoints of job {latest.job}, up to step {latest.step}. They are kept."
@@ -235,16 +235,17 @@ def _read(location: str) -> Manifest | None:
 def _own(training: Training, nearby: Sequence[Manifest], record: Record) -> list[Manifest]:
     of_job = [each for each in nearby if each.job == training.job]
     named = [each for each in of_job if each.training == training.name]
-    if training.folder and (own := [each for each in named if each.is_in(training.folder)]):
+    own = [each for each in named if training.folder and each.is_in(training.folder)]
+    if not all(each.unfinished for each in own):
         return own
     latest = next((each for each in of_job if each.location == record.latest), None)
     if latest is None:
-        return [] if training.folder else of_job
+        return own if training.folder else of_job
     beside = [each for each in of_job if each.training == latest.training and each.is_in(latest.folder)]
     if not training.folder:
         return beside
     moved = latest in named and latest.number == training.number and not any(each.ended for each in beside)
-    return beside if moved else []
+    return [*own, *(each for each in beside if each not in own)] if moved else own
 
 
 def _may_be_own(training: Training, location: str, record: Record, *, alone: bool) -> bool:

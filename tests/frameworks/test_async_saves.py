@@ -88,11 +88,7 @@ def test_a_checkpoint_has_its_own_step_and_counts_when_it_is_on_disk(endpoints, 
 
 
 def dying_in_the_first_write():
-    def write(_state, checkpoint_id, **_):
-        Path(checkpoint_id).mkdir(parents=True, exist_ok=True)
-        os._exit(1)
-
-    torch.distributed.checkpoint.async_save = write
+    FileSystemWriter.prepare_local_plan = lambda *_: os._exit(1)
     own_loop()
 
 

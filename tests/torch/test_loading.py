@@ -9,9 +9,9 @@ import pytest
 import torch
 import torch.distributed.checkpoint as dcp
 
-from raftkv.torch._adapters.custom_loop import _write_async
 from raftkv.torch._loop.load_planner import load_checkpoint
-from raftkv.torch._loop.state import load_state_dicts, state_dicts
+from raftkv.torch._loop.staging import write_async
+from raftkv.torch._loop.state import load_state_dicts, state_dicts, values_of
 from raftkv.torch._loop.verified_state import VerifiedState
 from raftkv.torch._survival.handover import _load_and_verify
 from raftkv.torch._survival.transfer import Copy
@@ -71,7 +71,7 @@ def test_training_continues_exactly(tmp_path, capsys, habit, source):
         dcp.save(old.state, checkpoint_id=tmp_path)
         load_checkpoint(new.state, str(tmp_path))
     elif source == "background":
-        _write_async(old.state, str(tmp_path))()
+        write_async({key: values_of(each) for key, each in old.state.items()}, str(tmp_path), None)()
         load_checkpoint(new.state, str(tmp_path))
     else:
         load_state_dicts(new.state, copy.deepcopy(state_dicts(old.state)))
@@ -136,7 +136,9 @@ def resume(request, tmp_path, capsys):
             _load_and_verify(new, Copy.of(None, state_dicts(old), old, []))
         else:
             values = VerifiedState(old).prepare_save(str(tmp_path), {})
-            _write_async(values, str(tmp_path))() if request.param == "background" else dcp.save(values, checkpoint_id=tmp_path)
+            write_async(values, str(tmp_path), None)() if request.param == "background" else dcp.save(
+                values, checkpoint_id=tmp_path
+            )
             VerifiedState(new).load(str(tmp_path), 1, {})
         return capsys.readouterr().err
 

@@ -5,33 +5,35 @@ import sys
 from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
-import torch
 import torch.distributed.checkpoint as dcp
-from torch.distributed.checkpoint.stateful import Stateful
+from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters.accelerate_loops import check_schedulers
-from raftkv.torch._loop.agreement import world_size
-from raftkv.torch._loop.async_saves import AsyncSaves, copied, group_for_saves
+from raftkv.torch._loop.agreement import world_rank, world_size
+from raftkv.torch._loop.async_saves import AsyncSaves, can_save_async, group_for_saves
 from raftkv.torch._loop.draws import Draws
 from raftkv.torch._loop.generators import get_states, set_states
-from raftkv.torch._loop.patching import is_older
 from raftkv.torch._loop.program import absolute, in_job, log
 from raftkv.torch._loop.records import record_checkpoint
 from raftkv.torch._loop.sampler import ElasticSampler, first_batching, warn_of_other_batches
+from raftkv.torch._loop.shared_folder import reporting_free_space, warn_unless_shared
+from raftkv.torch._loop.staging import write_async
 from raftkv.torch._loop.state import (
     State,
-    for_saving,
     holders_of,
+    parts_of,
 )
 from raftkv.torch._loop.training import TrainingRun, training_run
-from raftkv.torch._loop.verified_state import VerifiedState, check_support, use_device_of
+from raftkv.torch._loop.verified_state import VerifiedState, check_support, has_all_ranks, use_device_of
 from raftkv.torch._survival.loop_survivors import Restored, survivors_of_loop
 from raftkv.torch._survival.survivors import end_survivors
+from raftkv.training import manifest
 from raftkv.training.batches import Batching
 from raftkv.training.manifest import Manifest, Progress
 from raftkv.training.resume import free_location
@@ -61,6 +63,8 @@ class CustomLoop:
         self._verified: VerifiedState
         self._draws = Draws() if options.restores_generators is None else None
         self._async: AsyncSaves | None = None
+        self._scattered: list[str] = []
+        """This worker's locations of the saves whose parts are in different folders, the latest last."""
         self.survivors = survivors_of_loop(options.survivor_timeout_s)
         self.loop: Callable[[], AbstractContextManager[object] | None] = lambda: None
         self.closing: list[BaseException | None] = []
@@ -82,9 +86,9 @@ class CustomLoop:
         end_survivors()
         use_device_of(self._state)
         check_support(self._state)
-        with training_run(name, resume_from) as run:
+        with training_run(name, resume_from) as run, self.survivors.window.training(self._optimizers()):
             saved_step = self._resume(run, total)
-            self._async = AsyncSaves(run) if self._options.is_async else None
+            self._async = AsyncSaves(run) if self._options.is_async and can_save_async() else None
             self.survivors.start(run, self._verified, self._close_loop)
             self._check_survivors()
             self.run = run
@@ -105,6 +109,7 @@ class CustomLoop:
                         self._save(run)
                 self._collect(run, wait=True)
                 run.finish()
+                self.survivors.window.close()
                 self.survivors.finish()
             except GeneratorExit as unknown:  # `break` ends the loop normally
                 error, on_end = self.closing[0] if self.closing else unknown, run.on_end
@@ -114,9 +119,16 @@ class CustomLoop:
                 self.run = None
                 self._end_async(run)
 
+    def _optimizers(self) -> list[Optimizer]:
+        return parts_of(holders_of(self._state), Optimizer)
+
     def _resume(self, run: TrainingRun, total: int) -> int:
         """Returns the step of the latest regular checkpoint. Survivors may be further."""
         saved = run.resume(self._options.folder, trained=holders_of(self._state), limit=total, patterns=PATTERNS)
+        warn_unless_shared(run.training.folder)
+        run.note_launch(self._optimizers())
+        if saved is not None and saved.step >= total:
+            run.check_relaunch()
         if self.sampler is not None:
             split = self.sampler.split
             batch_size = split.batch_size if self.sampler.has_batch_size else 1  # without one, any equal batches are its own
@@ -162,9 +174,11 @@ class CustomLoop:
             run.sizes.begin_step(self.sampler.split, self.step % self.sampler.steps_per_epoch)
         if self._draws is not None:
             self._draws.begin_step()
+        self.survivors.window.begin_step()
 
     def end_step(self, run: TrainingRun) -> None:
         """The state is that after the current step."""
+        self.survivors.window.open()
         if self._draws is not None:
             self._draws.end_step()
         run.step_done(self.step + 1)
@@ -178,9 +192,10 @@ class CustomLoop:
         return Progress(world_size(), batching, step // steps, step % steps, steps, sampler.fingerprint)
 
     def save_and_stop(self, run: TrainingRun) -> None:
-        """Raises SystemExit."""
+        """Raises SystemExit, or ConfigError if the step has no usable checkpoint."""
         self._save(run)
         self._collect(run, wait=True)
+        run.check_saved()
         run.stop()
 
     def _save(self, run: TrainingRun) -> None:
@@ -189,22 +204,38 @@ class CustomLoop:
             run.saves.claim_folder()
             location = location_of(self._options.folder, run.step, run.training.name, run.saves.world)
             progress = self._progress(run.step)
-            saved = run.describe(location, progress)
-            if self._async is not None and run.saves.writes:
-                # Not in the background, where a failure could leave files that the next world does not delete.
-                saved.write_ahead(is_folder=True)
-            values = self._verified.prepare_save(location, {})
-            run.saves.has_diverged = self._verified.has_diverged
-            self.survivors.check_replicas(run, location)
-            saved = replace(saved, diverged=run.saves.has_diverged)
-            if self._async is None:
-                dcp.save(values, checkpoint_id=location)
-                run.saves.add(record_checkpoint(run.client, saved, writes=run.saves.writes))
-                self._rotate(run)
-            else:
-                self._async.add(saved, _write_async(values, location))
+            self._write(run, run.describe(location, progress))
         self._check_survivors()
         self.survivors.step_done(run.step, progress)  # a program's own `get_state_dict` steps an optimizer that has no state
+
+    def _write(self, run: TrainingRun, saved: Manifest) -> None:
+        location = saved.location
+        with reporting_free_space(location):
+            if run.saves.writes:  # the others write only after a collective call with this worker
+                saved.write_ahead(is_folder=True)
+            values = self._verified.prepare_save(location, {})
+        run.saves.has_diverged = self._verified.has_diverged
+        self.survivors.check_replicas(run, location)
+        saved = replace(saved, diverged=run.saves.has_diverged)
+        is_usable = has_all_ranks(location)
+        if is_usable and self._async is not None:
+            written = write_async(values, location, group_for_saves())
+            self._async.add(saved, partial(_finish_write, written, location))
+            return
+        _finish_write(partial(dcp.save, values, checkpoint_id=location), location)
+        if not is_usable:
+            self._rotate_scattered(location)
+            return
+        with reporting_free_space(location):
+            run.saves.add(record_checkpoint(run.client, saved, writes=run.saves.writes))
+        self._rotate(run)
+
+    def _rotate_scattered(self, location: str) -> None:
+        """The latest parts stay, because a user can copy them into one folder."""
+        if self._options.keep is not None and not manifest.is_url(location):
+            self._scattered.append(location)
+            if len(self._scattered) > self._options.keep:
+                manifest.remove(self._scattered.pop(0))
 
     def _collect(self, run: TrainingRun, *, wait: bool) -> None:
         if self._async is not None and self._async.collect(wait=wait):
@@ -258,10 +289,12 @@ def location_of(folder: str | os.PathLike[str], step: int, training: str, world:
     return free_location(location, place_from().job, training, marker=".metadata") if in_job() else location
 
 
-def _write_async(state: State, location: str) -> Callable[[], object]:
-    """Returns when the state is copied. The result waits until all workers have written their parts."""
-    values = {key: each.state_dict() if isinstance(each, Stateful) else each for key, each in for_saving(state).items()}
-    if is_older(torch.__version__, "2.13"):  # torch 2.6 copies only what it moves to the CPU
-        values = copied(values, on_devices=False)
-    written: Callable[[], object] = dcp.async_save(values, checkpoint_id=location, process_group=group_for_saves()).result
-    return written
+def _finish_write(write: Callable[[], object], location: str) -> None:
+    """Torch raises a CheckpointException once all workers have stopped writing. After any other error the next world deletes the files."""
+    try:
+        with reporting_free_space(location):
+            write()
+    except dcp.CheckpointException:
+        if world_rank() == 0 and not manifest.is_url(location):
+            manifest.remove(location)
+        raise

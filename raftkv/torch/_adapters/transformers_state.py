@@ -14,6 +14,7 @@ from raftkv.torch._loop.agreement import any_worker, from_first_worker
 from raftkv.torch._loop.digests import Digests, verify
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.replicas import have_diverged
+from raftkv.torch._loop.shared_folder import has_all_parts
 
 
 def sharded_by(trainer: Trainer) -> str:
@@ -40,6 +41,13 @@ def write_digests(trainer: Trainer, location: str) -> bool:
     if trainer.args.should_save:
         digests.write(location)
     return have_diverged(model.parameters(), values, digests)
+
+
+def has_all_shards(trainer: Trainer, location: str) -> bool:
+    """False if ranks with different folders have written shards, which FSDP and DeepSpeed keep in subfolders. Collective."""
+    if not sharded_by(trainer):
+        return True
+    return has_all_parts(location, [str(each.relative_to(location)) for each in Path(location).glob("*/*")])
 
 
 def load_and_verify(trainer: Trainer, load: Callable[[str | None], None], checkpoint: str | None, *, is_named: bool) -> None:

@@ -6,18 +6,26 @@ the vote could interleave with the collectives of another thread, such as those 
 
 import os
 import re
+import socket
 import weakref
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext, suppress
 from datetime import timedelta
+from pathlib import Path
 from typing import Any, TypeVar
 
 import torch
 import torch.distributed as dist
 from torch.distributed.checkpoint import CheckpointException
+from xxhash import xxh32_intdigest
 
+from raftkv.client.environment import access_from
+from raftkv.client.jobs.address import is_local_only
+from raftkv.client.jobs.links import workers_address
+from raftkv.client.jobs.worker import NODE_ADDRESS
 from raftkv.errors import ConfigError, RoundOverError
 from raftkv.log_line import log_line
-from raftkv.torch._loop.torch_private import check_for_votes, copy_default_timeout, end_without_deadlock
+from raftkv.torch._loop.torch_private import check_for_votes, copy_default_timeout, end_without_deadlock, gloo_listening_at
 
 Result = TypeVar("Result")
 MAX_GLOO_WORKERS = 128
@@ -51,17 +59,55 @@ def prepare_votes() -> None:
     _VOTING[dist.group.WORLD] = lambda: None
     if not dist.is_gloo_available() or not 1 < dist.get_world_size() <= MAX_GLOO_WORKERS:
         return
-    check_for_votes()
-    any_worker(False)  # the time for connecting begins when all have arrived
-    group = None
-    try:
-        group = dist.new_group(backend="gloo", timeout=CONNECT_TIMEOUT, group_desc=VOTES)
-        end_without_deadlock(group)
-    except RuntimeError as error:  # NCCL also works where gloo finds no route
-        log_line(f"gloo cannot connect, so each step waits for the device. Set GLOO_SOCKET_IFNAME ({error})")
-    if not any_worker(group is None)[0]:
+    group = new_gloo_group("each step waits for the device", timeout=CONNECT_TIMEOUT, group_desc=VOTES)
+    if group is not None:
         copy_default_timeout(group, collective_device())  # a program raises it if its workers wait long for each other
         _VOTING[dist.group.WORLD] = weakref.ref(group)
+
+
+def has_gloo_failed() -> bool:
+    """Whether gloo is missing, or could not connect the workers for their votes."""
+    has_tried = dist.group.WORLD in _VOTING and 1 < dist.get_world_size() <= MAX_GLOO_WORKERS
+    return not dist.is_gloo_available() or (has_tried and _group_for_votes() is None)
+
+
+def new_gloo_group(otherwise: str, **options: Any) -> Any:
+    """A group of all workers for raftkv's own use. If gloo cannot connect them, it logs `otherwise` and returns None. Collective."""
+    check_for_votes()
+    picks_loopback = not os.environ.get("GLOO_SOCKET_IFNAME") and is_local_only(socket.gethostname())
+    address = _node_address() if picks_loopback else ""
+    machine = _machine()
+    # The time for connecting begins when all have arrived.
+    machines, without_address = sum_of_workers([machine, picks_loopback and not address])
+    is_one_machine = machines == machine * dist.get_world_size()
+    group = None
+    problem = ""
+    if without_address and not is_one_machine:  # gloo would retry for minutes
+        problem = "a host name resolves to a loopback address"
+    else:
+        try:
+            with gloo_listening_at(address) if address and not is_one_machine else nullcontext():
+                group = dist.new_group(backend="gloo", **options)
+            end_without_deadlock(group)
+        except RuntimeError as error:  # NCCL also works where gloo finds no route
+            problem = str(error)
+    if problem:
+        log_line(f"gloo cannot connect, so {otherwise}. Set GLOO_SOCKET_IFNAME ({problem})")
+    return None if any_worker(group is None)[0] else group
+
+
+def _node_address() -> str:
+    """That of NCCL's interface, of the route to the cluster, or of --local-addr; empty: all are loopback addresses."""
+    candidates = [workers_address(access_from().endpoints).host, os.environ.get(NODE_ADDRESS, "")]
+    return next((each for each in candidates if each and not is_local_only(each)), "")
+
+
+def _machine() -> int:
+    """Equal for the processes that share a loopback interface. Cloned machines may have one host name."""
+    identity = socket.gethostname()
+    with suppress(OSError):
+        identity = Path("/proc/sys/kernel/random/boot_id").read_text() + str(Path("/proc/self/ns/net").readlink())
+    return xxh32_intdigest(identity.encode())
 
 
 def any_worker(*flags: bool) -> list[bool]:

@@ -9,16 +9,18 @@ The background makes no collective call in a group that the training uses, becau
 import copy
 import weakref
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import nullcontext
 from typing import Any
 
 import torch
 import torch.distributed as dist
 
-from raftkv.torch._loop.agreement import any_worker
+from raftkv.torch._loop.agreement import any_worker, has_gloo_failed, new_gloo_group
+from raftkv.torch._loop.devices import background_thread
+from raftkv.torch._loop.program import log
 from raftkv.torch._loop.records import announce_checkpoint, confirm_checkpoint
-from raftkv.torch._loop.torch_private import end_without_deadlock, tree_map
+from raftkv.torch._loop.torch_private import check_for_async_saves, tree_map
 from raftkv.torch._loop.training import TrainingRun
 from raftkv.training.manifest import Manifest
 
@@ -26,13 +28,24 @@ _GROUPS: "weakref.WeakKeyDictionary[Any, weakref.ref[Any]]" = weakref.WeakKeyDic
 """By default group. The references are weak, so that `destroy_process_group` ends both."""
 
 
+def can_save_async() -> bool:
+    """Whether the workers can write a checkpoint together in the background. A collective call."""
+    check_for_async_saves()
+    return not dist.is_initialized() or group_for_saves() is not None
+
+
 def group_for_saves() -> Any:
-    """A gloo group of all workers that nothing else uses; None without a process group. The first call is collective."""
+    """A gloo group of all workers that nothing else uses; None without a process group or a route. The first call is collective."""
     if not dist.is_initialized():
         return None
     if dist.group.WORLD not in _GROUPS:
-        group = dist.new_group(backend="gloo")
-        end_without_deadlock(group)
+        otherwise = "the training waits for each save, in spite of async_save"
+        if has_gloo_failed():
+            log(f"gloo cannot connect, so {otherwise}")
+            return None
+        group = new_gloo_group(otherwise)
+        if group is None:
+            return None
         _GROUPS[dist.group.WORLD] = weakref.ref(group)
     return _GROUPS[dist.group.WORLD]()
 
@@ -53,7 +66,7 @@ class AsyncSaves:
 
     def __init__(self, run: TrainingRun) -> None:
         self._run = run
-        self._background = ThreadPoolExecutor(1, "raftkv checkpoint")
+        self._background = background_thread("raftkv checkpoint")
         self._pending: list[Future[tuple[Manifest, bool]]] = []
         self._actions: list[Future[Any]] = []
         self.step: int | None = None

@@ -16,7 +16,7 @@ The first rank gathers only the digests that differ from its own, and the hashes
 cost follows the number of tensors plus that of ranks, and not their product.
 """
 
-import ctypes
+import heapq
 import json
 import os
 import pickle
@@ -36,10 +36,11 @@ from xxhash import xxh3_64_hexdigest
 
 from raftkv.client.jobs.worker import UNVERIFIED
 from raftkv.errors import ConfigError
-from raftkv.torch._loop.agreement import from_all_workers, sum_of_workers
+from raftkv.torch._loop.agreement import any_worker, from_all_workers, sum_of_workers, world_rank, world_size
 from raftkv.torch._loop.generators import state_of_generator
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.state import address_of, is_stateful, moments_of, parts_of, values_of
+from raftkv.torch._loop.tensor_hashes import fingerprints_of, hash_of
 from raftkv.torch._loop.torch_private import has_step_hooks
 from raftkv.training import manifest
 
@@ -72,7 +73,8 @@ class Digests:
     def of(cls, values: Any, *, alone: bool = False) -> "Digests":
         """`values`: dictionaries and lists of tensors, plain values and objects with `state_dict`. A collective call, unless `alone`."""
         entries = dict(entries_of(values))
-        mine = {name: digest_of(each) for name, each in entries.items()}
+        shared = {} if alone else _of_replicas_on_gpus(entries)
+        mine = {name: shared.get(name) or digest_of(each) for name, each in entries.items()}
         if alone:
             return cls(1, {**mine})
         digests = cls.of_ranks(mine)
@@ -302,11 +304,37 @@ def _of_tensor(tensor: Any) -> str:
         layout = _hash([(each.shard_offsets, each.shard_sizes) for each in tensor.metadata().shards_metadata])
         own = {str(each.metadata.shard_offsets): _of_tensor(each.tensor) for each in tensor.local_shards()}
         return f"{SHARD} {tensor.dtype} {layout}:{[*own]}/{_hash(own)}"
-    if type(tensor) not in {Tensor, Parameter} or tensor.layout != torch.strided or tensor.is_quantized or tensor.is_meta:
+    if not _is_dense(tensor):
         return f"{OBJECT}:"
-    dense = tensor.detach().cpu().resolve_conj().resolve_neg().contiguous()
-    memory = memoryview((ctypes.c_char * dense.nbytes).from_address(dense.data_ptr())) if dense.nbytes else b""  # without NumPy
-    return f"{str(tensor.dtype).removeprefix('torch.')}{[*tensor.shape]}:{xxh3_64_hexdigest(memory)}"
+    return f"{str(tensor.dtype).removeprefix('torch.')}{[*tensor.shape]}:{hash_of(tensor)}"
+
+
+def _is_dense(value: Any) -> bool:
+    return type(value) in {Tensor, Parameter} and value.layout == torch.strided and not (value.is_quantized or value.is_meta)
+
+
+def _of_replicas_on_gpus(entries: dict[str, Any]) -> dict[str, str]:
+    """The digests of the GPU tensors that are equal on all ranks. Only one rank copies each to its host. A collective call."""
+    if not torch.distributed.is_initialized() or world_size() == 1:
+        return {}
+    tensors = {name: each for name, each in entries.items() if _is_dense(each) and each.is_cuda and each.numel()}
+    if any_worker(not tensors)[0]:
+        return {}
+    try:
+        mine = fingerprints_of(tensors)
+    except torch.OutOfMemoryError:  # each rank then hashes all of its tensors
+        mine = {}
+    first = from_all_workers(None, lambda _: mine)
+    differs = any_worker(*(mine.get(name) != each for name, each in first.items()))
+    equal = [name for name, is_different in zip(first, differs, strict=True) if not is_different]
+    loads = [(0, rank) for rank in range(world_size())]
+    own = {}
+    for name in sorted(equal, key=lambda name: -tensors[name].nbytes):
+        assigned_bytes, rank = loads[0]
+        heapq.heapreplace(loads, (assigned_bytes + tensors[name].nbytes, rank))
+        if rank == world_rank():
+            own[name] = _of_tensor(tensors[name])
+    return from_all_workers(own, lambda everyone: {name: each for part in everyone for name, each in part.items()})
 
 
 def _sum_shards(digests: Digests, entries: dict[str, Any], mine: dict[str, str]) -> None:

@@ -21,6 +21,7 @@ from xxhash import xxh32_intdigest
 
 from raftkv.torch._loop.agreement import from_all_workers, world_rank
 from raftkv.torch._loop.program import log
+from raftkv.torch._loop.torch_private import when_cuda_is_seeded
 
 States = dict[str, Any]
 """By the name of the generator. `torch.load` accepts them with `weights_only`."""
@@ -64,6 +65,20 @@ def set_states(states: States) -> None:
     for name, each in _generators().items():
         if name in states:
             each.set(states[name])
+
+
+class InitialStates:
+    """The states at one moment, also those of GPUs that the program has not initialized or selected yet."""
+
+    def __init__(self) -> None:
+        self._of_host = {name: each.get() for name, each in _generators().items() if name != "cuda"}
+        self._of_gpus: list[torch.Tensor] = []
+        when_cuda_is_seeded(lambda: self._of_gpus.extend(torch.cuda.get_rng_state_all()))
+
+    def restore(self) -> None:
+        """Does not initialize CUDA."""
+        set_states(self._of_host)
+        torch.cuda.set_rng_state_all(self._of_gpus)
 
 
 @contextmanager

@@ -13,9 +13,9 @@ import copy
 import io
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 import torch.distributed.checkpoint as dcp
@@ -23,6 +23,7 @@ from torch import Tensor
 from torch.distributed.checkpoint.stateful import Stateful
 from torch.optim import Optimizer
 
+from raftkv.torch._loop.devices import on_own_device, own_device
 from raftkv.torch._loop.digests import entries_of
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.rank_values import with_own
@@ -35,7 +36,17 @@ _NO_STRING = re.compile(r"-?[\d.]+|\(.*\)|True|False|None")
 """A saved key that probably had another type."""
 
 
-def load_checkpoint(state: State, location: str, own: State | None = None, **options: Any) -> set[str]:
+class Forms(NamedTuple):
+    """What torch's metadata lacks, by the names of the entries."""
+
+    on_gpu: Collection[str] = ()
+    shaped_by_rank: Collection[str] = ()
+    """torch has saved the shape of one rank."""
+
+
+def load_checkpoint(
+    state: State, location: str, own: State | None = None, forms: Forms | None = None, **options: Any
+) -> set[str]:
     """Returns the names of the entries that the state has got. A collective call.
 
     `own`: this rank's values, which replace those of torch's files. `options` go to torch's `load`.
@@ -45,7 +56,7 @@ def load_checkpoint(state: State, location: str, own: State | None = None, **opt
     current = {key: state[key].state_dict() if key in stateful else _in_new_containers(state[key]) for key in keys}
     loaded = {key: each for key, each in current.items() if str(key) not in own}
     with ExitStack() as afterwards:
-        planner = options.pop("planner", None) or _Planner({key: state[key] for key in loaded}, afterwards)
+        planner = options.pop("planner", None) or _Planner({key: state[key] for key in loaded}, afterwards, forms or Forms())
         dcp.load(loaded, checkpoint_id=location, planner=planner, **options)
         loaded = with_own(current | loaded, own)
         names = {name for name, _ in entries_of(loaded)}
@@ -68,8 +79,9 @@ def _in_new_containers(value: Any) -> Any:
 
 
 class _Planner(dcp.DefaultLoadPlanner):
-    def __init__(self, state: State, afterwards: ExitStack) -> None:
+    def __init__(self, state: State, afterwards: ExitStack, forms: Forms) -> None:
         super().__init__()
+        self._forms = forms
         self._holders = {str(key): each for key, each in state.items()}
         self._afterwards = afterwards
         afterwards.callback(self.__dict__.clear)  # torch 2.6 puts its planner into log records, which would keep the tensors
@@ -96,12 +108,14 @@ class _Planner(dcp.DefaultLoadPlanner):
         return super().create_global_plan(plans)
 
     def load_bytes(self, read_item: Any, value: io.BytesIO) -> None:
-        _replace(self.original_state_dict, self.mappings[read_item.dest_index.fqn], torch.load(value, weights_only=False))
+        loaded = torch.load(value, on_own_device if torch.cuda.is_initialized() else None, weights_only=False)
+        _replace(self.original_state_dict, self.mappings[read_item.dest_index.fqn], loaded)
 
     def _expect_saved_values(self, values: State) -> None:
         """Replaces each placeholder by the structure that the checkpoint has there, unless that has lost shards or types of keys."""
         flat, paths = flatten_state_dict(values)
-        below: dict[Keys, dict[Keys, Any]] = {paths[name]: {} for name, each in flat.items() if _is_placeholder(each)}
+        names = [name for name, each in flat.items() if _is_placeholder(each) or name in self._forms.shaped_by_rank]
+        below: dict[Keys, dict[Keys, Any]] = {paths[name]: {} for name in names}
         for keys, description in self._saved.items():
             for depth in range(1, len(keys) + 1):
                 if keys[:depth] in below:
@@ -112,7 +126,8 @@ class _Planner(dcp.DefaultLoadPlanner):
             if saved and not (is_sharded or has_lost_keys or isinstance(saved.get(()), dcp.BytesStorageMetadata)):
                 root: State = {}
                 for keys, description in saved.items():
-                    set_element(root, ("value", *keys), _place_for(description, None))
+                    device = own_device(was_on_gpu=".".join(map(str, (*path, *keys))) in self._forms.on_gpu)
+                    set_element(root, ("value", *keys), _place_for(description, None, device))
                 _replace(values, path, root["value"])
 
     def _expect_saved_moments(self, path: Keys, values: State) -> None:
@@ -168,13 +183,13 @@ def _optimizer_dicts(values: Any, path: Keys) -> Iterator[tuple[Keys, State]]:
                 yield from _optimizer_dicts(each, (*path, str(key)))
 
 
-def _place_for(description: Any, parameter: Tensor | None) -> Tensor | None:
+def _place_for(description: Any, parameter: Tensor | None, device: str = "cpu") -> Tensor | None:
     """A moment is sharded, and lies in memory, as its parameter."""
     if not isinstance(description, dcp.TensorStorageMetadata):
         return None
     if parameter is not None and parameter.dim() and parameter.shape == description.size:
         return torch.empty_like(parameter, dtype=description.properties.dtype)
-    return torch.empty(description.size, dtype=description.properties.dtype, device="cpu")
+    return torch.empty(description.size, dtype=description.properties.dtype, device=device)
 
 
 def _is_placeholder(value: Any) -> bool:

@@ -9,6 +9,8 @@ A load fills tensors in place. Such an entry begins as the first batch, so that 
     it began as a slice of a tensor that still exists               gives that object and its views new memory, and fills that
     otherwise                                                       fills it
 
+A save also marks each entry whose shape has changed, or that has moved to or from a GPU. The load gives it the saved form first.
+
 The load never puts another object into the state, because the program may read the entry from a variable. So it also changes
 the first item of a list of batches, which is the same object as that variable, and an array of NumPy. A warning reports both.
 """
@@ -17,14 +19,16 @@ import gc
 import weakref
 from collections.abc import Iterator, MutableMapping
 from contextlib import suppress
-from typing import Any, NamedTuple, TypedDict
+from typing import Any, NamedTuple, NotRequired, TypedDict
 
 import torch
 from torch import Tensor
 
-from raftkv.torch._loop.digests import entries_of, listed
+from raftkv.torch._loop.devices import own_device
+from raftkv.torch._loop.digests import Digests, entries_of, kind_of, listed
+from raftkv.torch._loop.patching import instances_of
 from raftkv.torch._loop.program import log
-from raftkv.torch._loop.state import State, is_stateful
+from raftkv.torch._loop.state import State, address_of, is_stateful
 from raftkv.torch._loop.torch_private import version_of
 
 Keys = tuple[Any, ...]
@@ -37,6 +41,9 @@ class Mark(TypedDict):
     needs_memory: bool
     is_held: bool
     """Whether the program may keep the first value outside the state, where the load changes it too."""
+    dtype: NotRequired[torch.dtype]
+    """With `is_cuda`: only if the entry has changed its form."""
+    is_cuda: NotRequired[bool]
 
 
 Marks = dict[Keys, Mark]
@@ -79,15 +86,30 @@ class MovedEntries:
     def __init__(self, state: State) -> None:
         self._starts = {keys: _Start(tensor) for keys, tensor in _plain_entries(state) if not tensor.requires_grad}
         self._collected: set[Keys] = set()
+        self._forms = {keys: (tensor.shape, tensor.is_cuda) for keys, tensor in _resizable_entries(state)}
+        self._changing: set[Keys] = set()
+        """The entries that have had another form. The next start may give them yet another."""
 
-    def note_load(self) -> None:
+    def note_load(self, marks: Marks) -> None:
         """The writes of a load are not the program's."""
+        self._changing.update(keys for keys, mark in marks.items() if "dtype" in mark)
         for start in self._starts.values():
             if (tensor := start.tensor()) is not None:
                 start.writes = _writes_to(tensor)
 
     def marks(self, state: State, values: State) -> Marks:
         """`values`: the state with the results of its `state_dict`s."""
+        marks = self._marks_of_moves(state, values)
+        for keys, tensor in _resizable_entries(state) if self._forms else ():
+            if keys in self._forms and self._forms[keys] != (tensor.shape, tensor.is_cuda):
+                self._changing.add(keys)
+            if keys in self._changing:
+                mark = marks.setdefault(keys, Mark(shape=[*tensor.shape], needs_memory=False, is_held=False))
+                mark["dtype"] = tensor.dtype
+                mark["is_cuda"] = tensor.is_cuda
+        return marks
+
+    def _marks_of_moves(self, state: State, values: State) -> Marks:
         entries = [*_plain_entries(state)] if self._starts else []
         moved = [*filter(self._has_moved, entries)]
         self._collect_cycles(moved)
@@ -141,6 +163,45 @@ def give_new_memory(state: State, marks: Marks) -> None:
             f"WARNING: the load also changes each list, array or variable that has the first value of {listed(sorted(held))}."
             " If that is data which the training reads again, begin the entry with a copy: tensor.clone()"
         )
+
+
+def give_saved_forms(state: State, marks: Marks) -> None:
+    """Follows `give_new_memory`."""
+    marked = [each for each in _resizable_entries(state) if "dtype" in marks.get(each.keys, {})]
+    for keys, tensor in _without_parameters(marked):
+        mark = marks[keys]
+        if tensor.is_cuda != mark["is_cuda"]:
+            tensor.data = tensor.to(own_device(was_on_gpu=mark["is_cuda"]))
+        if [*tensor.shape] != mark["shape"]:
+            tensor.data = tensor.new_zeros(mark["shape"], dtype=mark["dtype"])
+
+
+def shaped_by_rank(state: State, saved: Digests | None) -> set[str]:
+    """The names of the plain entries that the ranks have saved with different shapes."""
+    if saved is None:
+        return set()
+    differing = [each for each in _resizable_entries(state) if len({*map(kind_of, saved.distinct(_name(each.keys)))}) > 1]
+    return {_name(each.keys) for each in _without_parameters(differing)}
+
+
+def _resizable_entries(value: Any, keys: Keys = ()) -> Iterator[_Entry]:
+    """Also empty tensors. torch saves a tuple as one value, whose tensors already come back in any shape."""
+    if type(value) is Tensor:
+        is_trained = value.requires_grad and value.is_leaf
+        if value.layout == torch.strided and not (value.is_nested or value.is_meta or is_trained):
+            yield _Entry(keys, value)
+    elif isinstance(value, MutableMapping | list) and not is_stateful(value):
+        for key, each in value.items() if isinstance(value, MutableMapping) else enumerate(value):
+            if type(key) in {str, int}:
+                yield from _resizable_entries(each, (*keys, key))
+
+
+def _without_parameters(entries: list[_Entry]) -> list[_Entry]:
+    """In `{"model": model.state_dict()}` they look plain, and new memory would separate them from their model."""
+    if not entries:
+        return []
+    addresses = {*map(address_of, instances_of(torch.nn.Parameter))} - {0}
+    return [each for each in entries if each.tensor.data_ptr() not in addresses]
 
 
 def _slices_beside(entries: list[_Entry]) -> list[Tensor]:

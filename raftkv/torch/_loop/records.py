@@ -38,6 +38,11 @@ def read_record(client: BlockingClient, job: str) -> Record:
     return Record(frozenset(each.step for each in recorded), without_manifest=plain)
 
 
+def job_to_continue(resume_from: str | None) -> str:
+    """The argument, or else the environment variable; empty: none."""
+    return resume_from or os.environ.get(RESUME_FROM, "").strip()
+
+
 def find_checkpoint(
     training: Training,
     record_of: Callable[[str], Record],
@@ -55,7 +60,7 @@ def find_checkpoint(
         patterns: Match the framework's checkpoints in the folder, for a warning about those that have no manifest.
         group: The process group of the workers.
     """
-    earlier = resume_from or os.environ.get(RESUME_FROM, "").strip()
+    earlier = job_to_continue(resume_from)
 
     def decide() -> tuple[Choice, bool]:
         choice = choose(training, record_of(training.job), this_program().is_of_this_run)
@@ -67,7 +72,7 @@ def find_checkpoint(
                 raise ConfigError(
                     f"cannot resume from job {earlier}: it has no checkpoint in {training.folder or 'the cluster'}"
                 )
-            choice = theirs if theirs.usable else choice
+            choice = replace(theirs, refused=choice.refused) if theirs.usable else choice
         if choice.usable or not training.folder:
             return choice, False
         known = [each.location for each in choice.others]

@@ -12,7 +12,7 @@ from raftkv.torch._loop.program import Program
 from raftkv.torch._loop.records import ANNOUNCE_WAIT_S
 from raftkv.training import manifest
 from raftkv.training.manifest import ACCEPTED, OFFERED, START, Manifest, Progress
-from raftkv.training.resume import Choice, Training
+from raftkv.training.resume import Choice, Training, manifests_in
 
 
 class Saves:
@@ -52,7 +52,7 @@ class Saves:
     def keep_stop(self) -> None:
         """A later training builds on this one, so its stop holds in all runs."""
         if self.checkpoints:
-            self.amend(stopped_in=None)
+            self.amend(stopped_in=None, followed=self.checkpoints[0].launch is not None)
 
     def begin(self, choice: Choice) -> None:
         """Takes over the checkpoints of earlier worlds. A collective call."""
@@ -62,6 +62,8 @@ class Saves:
         self.serial = self.serial_at_start = choice.serial
         self.checkpoints = choice.usable
         self.abandoned = choice.abandoned
+        if self.writes:  # before any write, because they may have filled the disk
+            self.delete([each for each in choice.refused if not self._has_finished_since(each)])
         if self.checkpoints:
             self.fallback_step = self.checkpoints[0].fallback_step
             self.workers_may_stay = self.checkpoints[0].workers_may_stay
@@ -70,7 +72,24 @@ class Saves:
                 self.amend(stopped_in=self._program.world)
         if self.checkpoints and self.checkpoints[0].survivor == OFFERED:
             self.amend(survivor=ACCEPTED, announced=True)
-        self.delete(choice.refused)
+
+    def _has_finished_since(self, saved: Manifest) -> bool:
+        """Until this world's claim, a replaced one may finish its save, and delete the checkpoint before."""
+        return saved.unfinished and not saved.survivor and any(not each.unfinished for each in self._on_disk([saved]))
+
+    def mark_unfinished(self, location: str, step: int) -> None:
+        """Comes before the files of a checkpoint that is a folder, so that the next world deletes them if the save fails."""
+        if self.writes:
+            training = self.training
+            Manifest(
+                location, step, training.job, training.folder, training.name, training.number, self.serial + 1
+            ).write_ahead(is_folder=True)
+
+    def unfinished(self) -> list[Manifest]:
+        """This training's saves that have failed or are in progress. Not collective."""
+        own = self.training.job, self.training.name
+        found = [each for each in manifests_in(self.training.folder) if each.is_in(self.training.folder)]
+        return [each for each in found if each.unfinished and (each.job, each.training) == own]
 
     def claim_folder(self) -> None:
         """Comes before each save. Raises RoundOverError if a later world trains in place of this one. A collective call."""

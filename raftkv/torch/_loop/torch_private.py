@@ -38,13 +38,18 @@ def check_for_optimizers() -> None:
 def check_for_votes() -> None:
     """For several workers."""
     TORCH.require(["_get_default_group", "ProcessGroup._get_backend", "set_timeout|_set_pg_timeout"], c10d)
-    TORCH.require(["Options._timeout|_Options._timeout"], dist.ProcessGroupGloo)
+    TORCH.require(["Options._timeout|_Options._timeout", "_Options._devices"], dist.ProcessGroupGloo)
 
 
 def check_for_loops() -> None:
     """For `checkpoint.steps` and `checkpoint.load`."""
     TORCH.require(["torch.distributed.checkpoint._nested_dict:flatten_state_dict"])
     TORCH.require(["torch.distributed.checkpoint._traverse:set_element"])
+
+
+def check_for_async_saves() -> None:
+    """For `async_save`."""
+    TORCH.require(["torch.distributed.checkpoint._storage_utils:_storage_setup"])
 
 
 def check_for_saving_alone() -> None:
@@ -57,6 +62,7 @@ def check_for_staying() -> None:
     """For `in_each_world`."""
     TORCH.require(["_new_process_group_helper", "_world.group_count", "_world.pg_names", "ProcessGroup._get_backend"], c10d)
     TORCH.require(["_per_optimizer_states"], torch.amp.GradScaler("cpu"))
+    TORCH.require(["_lazy_call", "_lazy_seed_tracker.get_calls"], torch.cuda)
     if dist.is_nccl_available() and torch.cuda.device_count():
         TORCH.require(["_abort_process_group", "ProcessGroupNCCL._group_start", "ProcessGroupNCCL._group_end"], c10d)
 
@@ -113,7 +119,41 @@ def save_alone(values: dict[str, Any], location: str) -> None:
     state_dict_saver._save_state_dict(values, writer, no_dist=True)
 
 
+def writer_of_host_memory(location: str) -> Any:
+    """The writer that torch chooses for a location, without its waits for a CUDA stream, as in its own `async_save`."""
+    from torch.distributed.checkpoint import _storage_utils
+
+    writer: Any = _storage_utils._storage_setup(None, location, reader=False)
+    writer.per_thread_copy_ahead = 0
+    return writer
+
+
+def when_cuda_is_seeded(action: Callable[[], None]) -> None:
+    """Runs an action now, or when CUDA is initialized, with the seeds that the program has set until now.
+
+    torch applies only the latest seeds, after all other lazy calls. So applying the current ones first changes no result.
+    """
+    pending = [] if torch.cuda.is_initialized() else torch.cuda._lazy_seed_tracker.get_calls()
+    for seed, _traceback in filter(None, pending):
+        torch.cuda._lazy_call(seed)
+    torch.cuda._lazy_call(action)
+
+
 # --- process groups
+
+
+def gloo_listening_at(address: str) -> AbstractContextManager[None]:
+    """For the groups that a block creates. `new_group` ignores the `pg_options` of gloo."""
+
+    class AtAddress(dist.ProcessGroupGloo):
+        def __init__(self, store: Any, rank: int, size: int, timeout: timedelta, **_: Any) -> None:
+            gloo: Any = dist.ProcessGroupGloo
+            options = gloo._Options()
+            options._devices = [gloo.create_device(hostname=address)]
+            options._timeout = timeout
+            super().__init__(store, rank, size, options)
+
+    return replaced(c10d, ProcessGroupGloo=AtAddress)
 
 
 def copy_default_timeout(group: Any, device: torch.device) -> None:

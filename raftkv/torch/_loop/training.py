@@ -14,18 +14,22 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, NoReturn
 
+from torch.optim import Optimizer
+
 from raftkv.client import BlockingClient
 from raftkv.errors import ConfigError, UnequalBatchesError
 from raftkv.log_line import log_line
 from raftkv.torch._loop.agreement import any_worker, from_first_worker, is_peer_failure, prepare_votes, world_rank
 from raftkv.torch._loop.growth import Growth
 from raftkv.torch._loop.program import EXIT_WAIT_S, absolute, log, this_program
-from raftkv.torch._loop.records import find_checkpoint, read_record, record_checkpoint
+from raftkv.torch._loop.records import find_checkpoint, job_to_continue, read_record, record_checkpoint
+from raftkv.torch._loop.relaunch import check_relaunch, this_launch
 from raftkv.torch._loop.saves import Saves
+from raftkv.torch._loop.shared_folder import REMEDY
 from raftkv.torch._loop.sizes import SizeReports, whole_batch_sizes
 from raftkv.torch._loop.stops import PlannedStop, PlannedStops
 from raftkv.training import manifest
-from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress
+from raftkv.training.manifest import HAS_MANIFEST, Launch, Manifest, Progress
 from raftkv.training.resume import Choice, Record, Training
 
 
@@ -71,6 +75,7 @@ class TrainingRun:
         """With `limit`, as `resume` got them. They show whether the program's next call continues this training."""
         self.limit = 0.0
         self.finished = False
+        self.launch: Launch | None = None
         self.final_stops = False
         """The argument of `attach`."""
         self._final_step = 0
@@ -154,13 +159,19 @@ class TrainingRun:
     def _take_over(self, last: "TrainingRun") -> Choice:
         self.saves.training, self.saves.shares_folder = last.training, last.saves.shares_folder
         self.first_job_step, self.has_trained = last.first_job_step, last.has_trained
+        self.launch = last.launch
+        failed = from_first_worker(self.saves.unfinished)  # the last call has waited for its background
+        lost = {each.location for each in failed}
         self.saves.checkpoints = from_first_worker(
-            lambda: [each for each in last.saves.checkpoints if manifest.exists(each.location)]
+            lambda: [each for each in last.saves.checkpoints if manifest.exists(each.location) and each.location not in lost]
         )
         if self.saves.checkpoints:
             self.saves.amend(ended="", ended_step=0, stopped_in=None)
         return Choice(
-            self.saves.checkpoints, last.saves.serial, messages=["continuing the last training. To begin another, pass name="]
+            self.saves.checkpoints,
+            last.saves.serial,
+            messages=["continuing the last training. To begin another, pass name="],
+            refused=failed,
         )
 
     def _record_of(self, job: str) -> Record:
@@ -173,6 +184,24 @@ class TrainingRun:
         self._section.close()
         if section is not None:
             self._section.enter_context(section)
+
+    def note_launch(self, optimizers: Sequence[Optimizer]) -> None:
+        """Comes before the optimizers are loaded. Only the first call counts."""
+        if self.launch is None:
+            self.launch = this_launch(optimizers)
+
+    def check_relaunch(self) -> None:
+        """No step is left. Raises ConfigError if this launch was meant to train with other settings. A collective call."""
+        launch = self.launch
+        if launch is None or self.has_trained or not self.saves.checkpoints:
+            return
+        saved = self.saves.checkpoints[0]
+
+        def check() -> None:
+            if saved.job == self.training.job and saved.job != job_to_continue(self._resume_from):
+                check_relaunch(saved, launch)
+
+        from_first_worker(check)
 
     def begin_loop(self, step: int = 0) -> None:
         """The training goes on after this step. From now on signals are notices; before, there is nothing to save."""
@@ -226,6 +255,11 @@ class TrainingRun:
 
     def _advance(self, step: int) -> None:
         self.step, self._program.steps = step, self.first_job_step + step
+
+    def check_saved(self) -> None:
+        """Follows the save of a planned stop, which must not count as one if the workers have saved into different folders."""
+        if not self.saves.checkpoints or self.saves.checkpoints[0].step != self.step:
+            raise ConfigError(f"stopped after step {self.step} without a usable checkpoint. {REMEDY}")
 
     def stop(self) -> NoReturn:
         """Ends the process, so that the code after the training does not take the model for finished."""
@@ -281,6 +315,7 @@ class TrainingRun:
             workers_may_stay=self.saves.workers_may_stay,
             trained_sizes=self.growth.trained_sizes,
             failed_sizes=self.growth.failed_sizes,
+            launch=self.launch,
         )
 
     def finish(self, *, early: bool = False, is_final: bool = False, loads_best: bool = False) -> None:

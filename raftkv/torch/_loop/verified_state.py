@@ -4,7 +4,8 @@ A checkpoint's folder has:
 
 .metadata, *.distcp     torch's checkpoint, which any tool of torch reads
 raftkv-digests.json     the digests of all ranks (digests.py)
-raftkv-rank-N.pt        the global generators of a rank (generators.py), its own values (rank_values.py), and its marks (moved_entries.py)
+raftkv-rank-N.pt        the global generators of a rank (generators.py), its own values (rank_values.py), its marks (moved_entries.py),
+                        and the names of its tensors on a GPU
 """
 
 import copy
@@ -22,10 +23,11 @@ from torch.utils.data import DataLoader, IterableDataset, Sampler
 from raftkv.errors import ConfigError
 from raftkv.torch._loop import generators, positions
 from raftkv.torch._loop.agreement import any_worker, world_rank, world_size
+from raftkv.torch._loop.devices import on_own_device
 from raftkv.torch._loop.digests import Digests, entries_of, listed, verify
 from raftkv.torch._loop.generators import States
-from raftkv.torch._loop.load_planner import load_checkpoint
-from raftkv.torch._loop.moved_entries import Marks, MovedEntries, give_new_memory
+from raftkv.torch._loop.load_planner import Forms, load_checkpoint
+from raftkv.torch._loop.moved_entries import Marks, MovedEntries, give_new_memory, give_saved_forms, shaped_by_rank
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.rank_values import (
     Description,
@@ -37,8 +39,15 @@ from raftkv.torch._loop.rank_values import (
     small_items,
 )
 from raftkv.torch._loop.replicas import have_diverged
+from raftkv.torch._loop.shared_folder import has_all_parts
 from raftkv.torch._loop.state import ModelAndOptimizer, State, holders_of, is_stateful, parameters_of, parts_of, values_of
-from raftkv.torch._loop.torch_private import check_for_loops, check_for_optimizers, check_for_training, save_alone
+from raftkv.torch._loop.torch_private import (
+    check_for_loops,
+    check_for_optimizers,
+    check_for_training,
+    flatten_state_dict,
+    save_alone,
+)
 from raftkv.training import manifest
 
 Result = TypeVar("Result")
@@ -106,7 +115,9 @@ class VerifiedState:
             digests.positions = positions.differing(self.state, values, digests)
         self.has_diverged = have_diverged(parameters_of(holders_of(self.state)), values, digests)
         own = own_values(values, digests, small_items(values, digests))
-        _write_rank(location, world_rank(), {world_rank(): self.drawn()}, own, self.moved.marks(self.state, values))
+        _write_rank(
+            location, world_rank(), {world_rank(): self.drawn()}, own, self.moved.marks(self.state, values), values=values
+        )
         if world_rank() == 0:
             digests.write(location)
         return _without(values, numbers_beside_tensors(digests))
@@ -149,9 +160,13 @@ class VerifiedState:
         elif saved is not None:
             self.check_resume(saved)
         states = generators.continued(drawn, step)
-        give_new_memory(self.state, (of_rank or _read_rank(location, 0)).get("marks", {}))
-        loaded = load_checkpoint(self.state, location, own, **options)
-        self.moved.note_load()
+        described = of_rank or _read_rank(location, 0)
+        marks = described.get("marks", {})
+        give_new_memory(self.state, marks)
+        give_saved_forms(self.state, marks)
+        forms = Forms(set(described.get("on_gpu", ())), shaped_by_rank(self.state, saved))
+        loaded = load_checkpoint(self.state, location, own, forms, **options)
+        self.moved.note_load(marks)
         if saved is None:
             log(
                 "the checkpoint has no digests and no random states, so the state is not verified and the generators begin anew"
@@ -193,7 +208,7 @@ def _loaders(state: State) -> list[str]:
 def save_as_survivor(values: State, drawn: dict[int, States], marks: Marks, workers: int, location: str) -> None:
     """Writes a whole checkpoint without collectives."""
     save_alone(values, location)
-    _write_rank(location, 0, drawn, {}, marks)  # each world has a rank 0, which passes the generators on
+    _write_rank(location, 0, drawn, {}, marks, values=values)  # each world has a rank 0, which passes the generators on
     Digests(workers, Digests.of(values, alone=True).entries).write(location)
 
 
@@ -241,19 +256,30 @@ def _without(values: State, names: Collection[str], prefix: str = "") -> State:
     return {key: _without(each, names, f"{prefix}{key}.") if isinstance(each, dict) else each for key, each in kept.items()}
 
 
-def _write_rank(location: str, rank: int, drawn: dict[int, States], own: State, marks: Marks) -> None:
-    torch.save({"generators": drawn, "values": own, "marks": marks}, content := io.BytesIO())
-    manifest.write_file(f"{location}/raftkv-rank-{rank}.pt", content.getvalue())
+def has_all_ranks(location: str) -> bool:
+    """After `prepare_save`: whether all workers have written to the first one's folder. Warns otherwise. A collective call."""
+    return not is_together({}) or has_all_parts(location, [_rank_file(world_rank())])
+
+
+def _rank_file(rank: int) -> str:
+    return f"raftkv-rank-{rank}.pt"
+
+
+def _write_rank(location: str, rank: int, drawn: dict[int, States], own: State, marks: Marks, *, values: State) -> None:
+    on_gpu = _names_on_gpu(values) if torch.cuda.is_initialized() else []
+    torch.save({"generators": drawn, "values": own, "marks": marks, "on_gpu": on_gpu}, content := io.BytesIO())
+    manifest.write_file(f"{location}/{_rank_file(rank)}", content.getvalue())
+
+
+def _names_on_gpu(values: State) -> list[str]:
+    flat, _paths = flatten_state_dict(values)
+    return [name for name, each in flat.items() if isinstance(each, torch.Tensor) and each.device.type == "cuda"]
 
 
 def _read_rank(location: str, rank: int) -> State:
     """Empty if that rank has not saved."""
-
-    def on_own_device(storage: Any, device: str) -> Any:
-        return storage.cuda() if device.startswith("cuda") and torch.cuda.is_available() else storage
-
     try:
-        with manifest.open_file(f"{location}/raftkv-rank-{rank}.pt") as file:
+        with manifest.open_file(f"{location}/{_rank_file(rank)}") as file:
             content: State = torch.load(file, on_own_device, weights_only=False)  # torch's own files are pickles too
     except FileNotFoundError:
         return {}

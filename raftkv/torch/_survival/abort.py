@@ -40,17 +40,17 @@ class Abort:
         )
 
     def interrupt(self) -> None:
-        """Makes collectives and waits in the store fail. Repeat it until the main thread is back, which may create more groups."""
+        """Makes gloo's collectives and waits in the store fail. Repeat it until the main thread is back, which may create more groups."""
         with ExitStack() as duplicates:
             sockets = {number: duplicates.enter_context(each) for number, each in _tcp_sockets()}
             for connection in (*_of_gloo(sockets), *self._of_store(sockets)):
                 with suppress(OSError):
                     connection.shutdown(socket.SHUT_RDWR)
-        self._abort_nccl()
 
     def destroy(self) -> None:
         """Lets `init_process_group` be called again. Only the main thread may call this."""
         self.interrupt()
+        self.abort_nccl()
         torch_private.end_without_deadlock(*torch_private.all_groups())
         if self._aborted:
             _RETIRED.append(self._aborted)
@@ -70,7 +70,8 @@ class Abort:
                 }:
                     yield each
 
-    def _abort_nccl(self) -> None:
+    def abort_nccl(self) -> None:
+        """Ends NCCL's collectives without an error, so it needs an open AbortWindow."""
         if backends := [each for each in torch_private.nccl_backends() if each not in self._aborted]:
             self._aborted += backends
             torch_private.abort_together(backends)

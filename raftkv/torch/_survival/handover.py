@@ -24,6 +24,7 @@ from raftkv.client.jobs.worker import place_from
 from raftkv.errors import RaftKVError, RoundOverError
 from raftkv.log_line import log_line
 from raftkv.torch._loop.agreement import world_rank, world_size
+from raftkv.torch._loop.devices import device_selector
 from raftkv.torch._loop.digests import verify
 from raftkv.torch._loop.generators import States, continued, get_states
 from raftkv.torch._loop.program import log
@@ -31,6 +32,7 @@ from raftkv.torch._loop.state import State, holders_of, keys_of, labelled, load_
 from raftkv.torch._loop.torch_private import forget_step
 from raftkv.torch._loop.training import TrainingRun
 from raftkv.torch._loop.verified_state import verifiable
+from raftkv.torch._survival.abort_window import AbortWindow
 from raftkv.torch._survival.finished_step import NotWholeError, WholeState
 from raftkv.torch._survival.transfer import Copy, Label
 from raftkv.training.manifest import Manifest
@@ -59,6 +61,10 @@ class KeptState:
         """That this process has begun."""
         self.loops: weakref.WeakSet[Generator[int, None, None]] = weakref.WeakSet()
         """Those of `checkpoint.steps`."""
+        self.window = AbortWindow()
+        """Of the current world."""
+        self.select_device: Callable[[], None] = lambda: None
+        """Selects the GPU of the latest training."""
         self._handover: BlockingHandover
         self._copy: Copy | None = None
         self._restored = False
@@ -89,6 +95,7 @@ class KeptState:
     def begin_world(self, handover: BlockingHandover) -> None:
         """Before the program's function is called."""
         self.worlds += 1
+        self.window = AbortWindow()
         self._handover, self._sealed, self._restored, self._has_loaded = handover, False, False, False
 
     def restore(self, run: TrainingRun, state: State, saved: Manifest | None) -> Label | None:
@@ -97,6 +104,7 @@ class KeptState:
         Raises:
             RaftKVError: There is neither, and a worker may have weights that an earlier world has trained.
         """
+        self.select_device = device_selector()
         self._drop_if_changed()
         training = run.training.folder, run.training.name
         mine = self._counting_label(), _layout(state), self._is_trained(state) or training in self._continued_later

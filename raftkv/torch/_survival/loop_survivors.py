@@ -16,6 +16,7 @@ from raftkv.torch._loop.state import State, as_checkpoint, holders_of, keys_of, 
 from raftkv.torch._loop.torch_private import check_for_saving_alone
 from raftkv.torch._loop.training import TrainingRun
 from raftkv.torch._loop.verified_state import VerifiedState, save_as_survivor
+from raftkv.torch._survival.abort_window import AbortWindow
 from raftkv.torch._survival.finished_step import sharding_of
 from raftkv.torch._survival.handover import KeptState
 from raftkv.torch._survival.survivors import Survivor
@@ -34,6 +35,10 @@ class Restored(NamedTuple):
 
 class Survivors:
     """Those that keep nothing. All workers make the same calls."""
+
+    def __init__(self, window: AbortWindow | None = None) -> None:
+        self.window = window or AbortWindow()
+        """Only workers that stay request an abort."""
 
     @property
     def keep_state(self) -> bool:
@@ -72,6 +77,7 @@ def survivors_of_loop(write_timeout_s: float | None) -> Survivors:
 
 class _Saving(Survivors):
     def __init__(self, timeout_s: float) -> None:
+        super().__init__()
         self._timeout_s = timeout_s
 
     @property
@@ -118,6 +124,7 @@ class _Saving(Survivors):
 
 class _Staying(Survivors):
     def __init__(self, kept: KeptState) -> None:
+        super().__init__(kept.window)
         self._kept = kept
         self._stayed_at: int | None = None
         """The step after which this world has begun, if a worker has stayed and no later step has been compared."""

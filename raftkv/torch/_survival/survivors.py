@@ -10,6 +10,8 @@ The checkpoint has a name that no other world uses, so it overwrites nothing. It
 cluster does only until the next world forms. The next world deletes what was not accepted.
 """
 
+import math
+import os
 import sys
 import threading
 from collections.abc import Callable, Iterable
@@ -22,7 +24,9 @@ from raftkv.clock import SystemClock
 from raftkv.errors import ConfigError, RaftKVError
 from raftkv.log_line import log_line
 from raftkv.torch._loop.agreement import is_peer_failure
+from raftkv.torch._loop.devices import device_selector
 from raftkv.torch._loop.program import log
+from raftkv.torch._loop.torch_private import nccl_backends
 from raftkv.torch._loop.training import TrainingRun
 from raftkv.torch._survival.finished_step import FinishedStep, NotWholeError, WholeState
 from raftkv.training import manifest
@@ -41,6 +45,10 @@ UNWINDING_S = 10.0
 """How long the exception that has ended a loop may take to reach the top of the program."""
 POLL_S = 0.5
 CLOCK = SystemClock()
+DUMP_WAIT = "TORCH_NCCL_WAIT_TIMEOUT_DUMP_MILSEC"
+DEFAULT_DUMP_WAIT_MS = 15_000
+DUMP_WAITS = 4
+"""After an error, NCCL's watchdog sleeps for this many of those times, and then ends the process."""
 
 _OPEN: list["Survivor"] = []
 """At most one: that of the training that has begun last."""
@@ -53,6 +61,20 @@ def write_timeout(survivors_save: float) -> float | None:
     if not isinstance(survivors_save, int | float) or not 0 < survivors_save <= 86_400:  # a day
         raise ConfigError(f"survivors_save={survivors_save!r}: write True, or the seconds that the save may take, up to a day")
     return survivors_save
+
+
+def _warn_of_watchdog(timeout_s: float) -> None:
+    """Torch has read its variables when the program created the process group, so raftkv cannot set them."""
+    if not nccl_backends() or os.environ.get("TORCH_NCCL_ASYNC_ERROR_HANDLING") in {"0", "2"}:
+        return
+    given = os.environ.get(DUMP_WAIT, "")
+    limit_s = DUMP_WAITS * (int(given) if given.isdecimal() else DEFAULT_DUMP_WAIT_MS) / 1000
+    if timeout_s > limit_s:
+        needed_ms = math.ceil(1000 * (timeout_s + ROUND_END_WAIT_S) / DUMP_WAITS)
+        log(
+            f"WARNING: survivors_save allows {timeout_s:g} s, but NCCL's watchdog ends a worker about {limit_s:g} s after the"
+            f" loss of a peer. Set {DUMP_WAIT}={needed_ms}"
+        )
 
 
 def end_survivors() -> None:
@@ -77,6 +99,7 @@ class Survivor:
         self._thread: threading.Thread | None = None
         self._handover: Any = None
         self._blocks = ExitStack()
+        self._select_device = device_selector()
         self.close_loop: Callable[[BaseException], None] = lambda _: None
         """Ends the training with an uncaught exception, if a variable has kept its generator open."""
 
@@ -99,6 +122,7 @@ class Survivor:
             self._warn()
             self._whole.close()
             return
+        _warn_of_watchdog(timeout_s)
         self._blocks.callback(self._whole.close)
         self._handover = self._blocks.enter_context(self._run.client.job().handover(save_timeout=timeout_s))
         arguments = folder, write, extension
@@ -171,6 +195,7 @@ class Survivor:
 
     def _watch(self, folder: str, write: Callable[[Any, str], None], extension: str) -> None:
         try:
+            self._select_device()
             while not self._handover.round_over(POLL_S):
                 if self._ended or (self._deadline is not None and CLOCK.now() > self._deadline):
                     return
@@ -223,6 +248,7 @@ class Survivor:
             fallback_step=run.saves.fallback_step_for(last.step, last.state[1]),
             trained_sizes=run.growth.trained_sizes,
             failed_sizes=run.growth.failed_sizes,
+            launch=run.launch,
         )
 
     def _announce(self, saved: Manifest) -> None:
