@@ -35,19 +35,20 @@ FILES_KEPT = 3
 class Training:
     """The state of the training."""
 
-    def __init__(self, registry: BlockingWorker, folder: Path) -> None:
+    def __init__(self, registry: BlockingWorker, folder: Path, device: torch.device) -> None:
         self._registry = registry
         self._folder = folder
+        self.device = device
         folder.mkdir(parents=True, exist_ok=True)
         torch.manual_seed(1)
-        self.model = nn.Sequential(nn.Linear(8, 16), nn.Tanh(), nn.Linear(16, 1)).double()
+        self.model = nn.Sequential(nn.Linear(8, 16), nn.Tanh(), nn.Linear(16, 1)).to(device, torch.float64)
         self.step = 0
 
     def restore(self) -> None:
         """Loads the shard of any node, because all are equal in data-parallel training."""
         checkpoint = self._registry.latest()
         if checkpoint is not None:
-            self.model.load_state_dict(torch.load(checkpoint.shards[0].location))
+            self.model.load_state_dict(torch.load(checkpoint.shards[0].location, map_location="cpu"))
             self.step = checkpoint.step
 
     def save(self) -> None:
@@ -64,15 +65,15 @@ class Training:
 
 @record
 def main(folder: Path) -> None:
-    dist.init_process_group("gloo")
+    device = join_workers()
     rank, world_size = dist.get_rank(), dist.get_world_size()
     with BlockingClient(timeout=math.inf) as client:  # the agent's variables have the endpoints and the certificate
-        training = Training(client.job(), folder)
+        training = Training(client.job(), folder, device)
         training.restore()
         print(f"rank {rank} of {world_size} begins at step {training.step}", flush=True)
         train(training, slice(rank * BATCH // world_size, (rank + 1) * BATCH // world_size))
     if rank == 0:
-        inputs, wanted = batch(STEPS)
+        inputs, wanted = batch(STEPS, device)
         print(f"loss {nn.functional.mse_loss(training.model(inputs), wanted).item():.12f}", flush=True)
     dist.barrier()
     dist.destroy_process_group()
@@ -81,7 +82,7 @@ def main(folder: Path) -> None:
 def train(training: Training, mine: slice) -> None:
     """`mine`: this worker's part of each batch."""
     while training.step < STEPS:
-        inputs, wanted = batch(training.step)
+        inputs, wanted = batch(training.step, training.device)
         training.model.zero_grad()
         nn.functional.mse_loss(training.model(inputs[mine]), wanted[mine]).backward()
         descend(training.model)
@@ -101,10 +102,21 @@ def descend(model: nn.Module) -> None:
         parameter.data -= LEARNING_RATE / dist.get_world_size() * parameter.grad
 
 
-def batch(step: int) -> tuple[torch.Tensor, torch.Tensor]:
+def join_workers() -> torch.device:
+    """Uses GPUs and NCCL if each local worker can have one. Agents on one machine need different CUDA_VISIBLE_DEVICES."""
+    if not dist.is_nccl_available() or torch.cuda.device_count() < int(os.environ.get("LOCAL_WORLD_SIZE", "1")):
+        dist.init_process_group("gloo")
+        return torch.device("cpu")
+    device = torch.device("cuda", int(os.environ.get("LOCAL_RANK", "0")))
+    torch.cuda.set_device(device)
+    dist.init_process_group("nccl")
+    return device
+
+
+def batch(step: int, device: torch.device) -> tuple[torch.Tensor, torch.Tensor]:
     """Depends on the step only, so an interrupted job gets the same result as an undisturbed one."""
     generator = torch.Generator().manual_seed(step)
-    inputs = torch.randn(BATCH, 8, generator=generator, dtype=torch.float64)
+    inputs = torch.randn(BATCH, 8, generator=generator, dtype=torch.float64).to(device)
     return inputs, inputs.sum(1, keepdim=True).sin()
 
 

@@ -27,9 +27,9 @@ from raftkv.torch.worlds import in_each_world
 @in_each_world
 def train(data: TensorDataset, folder: Path, steps: int) -> None:
     """Is called again in each new world."""
-    dist.init_process_group("gloo")
+    device = join_workers()
     torch.manual_seed(0)
-    model = torch.nn.Sequential(torch.nn.Linear(16, 64), torch.nn.ReLU(), torch.nn.Linear(64, 1))
+    model = torch.nn.Sequential(torch.nn.Linear(16, 64), torch.nn.ReLU(), torch.nn.Linear(64, 1)).to(device)
     wrapper = DistributedDataParallel(model)
     optimizer = torch.optim.Adam(model.parameters(), lr=0.01)
     scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, steps)
@@ -40,7 +40,7 @@ def train(data: TensorDataset, folder: Path, steps: int) -> None:
         for step in loop:
             optimizer.zero_grad()
             for (inputs, wanted), weight in loop.batches:
-                (torch.nn.functional.mse_loss(wrapper(inputs), wanted) * weight).backward()
+                (torch.nn.functional.mse_loss(wrapper(inputs.to(device)), wanted.to(device)) * weight).backward()
             optimizer.step()
             scheduler.step()
             time.sleep(0.05)  # leaves time to cause faults
@@ -48,10 +48,21 @@ def train(data: TensorDataset, folder: Path, steps: int) -> None:
                 print(f"step {step}: rank {dist.get_rank()} of {dist.get_world_size()} is process {os.getpid()}")
 
     if dist.get_rank() == 0:
-        inputs, wanted = data.tensors
+        inputs, wanted = (each.to(device) for each in data.tensors)
         torch.save(model.state_dict(), folder / "model.pt")
         print(f"loss {torch.nn.functional.mse_loss(model(inputs), wanted).item():.4f}")
     dist.destroy_process_group()
+
+
+def join_workers() -> torch.device:
+    """Uses GPUs and NCCL if each local worker can have one. Agents on one machine need different CUDA_VISIBLE_DEVICES."""
+    if not dist.is_nccl_available() or torch.cuda.device_count() < int(os.environ.get("LOCAL_WORLD_SIZE", "1")):
+        dist.init_process_group("gloo")
+        return torch.device("cpu")
+    device = torch.device("cuda", int(os.environ.get("LOCAL_RANK", "0")))
+    torch.cuda.set_device(device)
+    dist.init_process_group("nccl")
+    return device
 
 
 if __name__ == "__main__":
