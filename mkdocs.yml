@@ -72,6 +72,7 @@ nav:
       - Restart faster: training/restart-faster.md
       - Lose no step at a failure: training/survivors.md
       - Rehearse a training: training/rehearse.md
+      - Check raftkv on your GPUs: training/gpus.md
   - When a job goes wrong:
       - When a job fails, waits or hangs: training/jobs.md
       - Learn that a job has failed or hangs: training/alerts.md
@@ -127,6 +128,7 @@ nav:
       - Resizing: reference/resizing.md
       - Rules for Lightning: reference/lightning-rules.md
       - Rules for survivors: reference/survivor-rules.md
+      - Rules for GPUs: reference/gpu-rules.md
       - Embedded members: reference/embedded-members.md
       - Rehearsals: reference/rehearsals.md
       - The API of jobs: reference/job-api.md
