@@ -29,7 +29,7 @@ _INITIAL: WeakKeyDictionary[Optimizer, dict[str, str]] = WeakKeyDictionary()
 
 def this_launch(optimizers: Iterable[Optimizer]) -> Launch:
     """The first call for an optimizer must precede its load."""
-    hyperparameters = {}
+    hyperparameters: dict[str, str] = {}
     for number, optimizer in enumerate(filter(has_step_hooks, optimizers), 1):
         if optimizer not in _INITIAL:
             _INITIAL[optimizer] = _hyperparameters(optimizer)
