@@ -59,3 +59,4 @@ def test_digests_cost_one_pass_and_an_async_save_holds_only_the_share_of_its_ran
     assert found["raftkv"].copied == pytest.approx(2, abs=0.05)
     assert found["raftkv, async_save"].copied == pytest.approx(2, abs=0.05)
     assert found["raftkv, async_save"].peak_host == pytest.approx(1, abs=0.2)
+    assert found["dcp.async_save"].peak_host == pytest.approx(2, abs=0.2)

@@ -139,7 +139,8 @@ def resize_storage(storage, size, of_torch=torch.UntypedStorage.resize_):
 
 
 def new_storage(cls, *args, of_torch=torch.UntypedStorage.__new__, **options):
-    if torch.device(options.get("device") or "cpu").type != "cuda":
+    """torch's constructor bypasses the simulation's allocators, also that of the host."""
+    if options.keys() != {"device"} or not all(isinstance(each, int) for each in args):
         return of_torch(cls, *args, **options)
     return torch.empty(*args or [0], dtype=torch.uint8, **options).untyped_storage()
 
