@@ -165,7 +165,7 @@ nav:
       - State machine: internals/state-machine.md
       - Server transport: internals/transport.md
       - Training layer: internals/training.md
-      - Client and CLI design: internals/client.md
+      - Client and CLI design: internals/client-design.md
       - Compiled build: internals/compiled-build.md
-      - Test layers: internals/testing.md
+      - Test layers: internals/test-layers.md
       - Changelog: changelog.md
