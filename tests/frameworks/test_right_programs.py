@@ -199,7 +199,7 @@ def gathering(tensors):
 
 
 def test_what_the_first_rank_gathers_for_digests_does_not_grow_with_the_tensors(endpoints, tmp_path):
-    few, many = (Job(endpoints, tmp_path / str(each), gathering, tensors=each).run(2).of("bytes") for each in (1, 50))
+    few, many = (Job(endpoints, tmp_path / f"{each:02}", gathering, tensors=each).run(2).of("bytes") for each in (1, 50))
     assert sum(few) == sum(many) > 0
 
 

@@ -148,10 +148,7 @@ def resume(request, tmp_path, capsys):
 Pair = namedtuple("Pair", "first second")  # noqa: PYI024  # as programs write it
 
 
-def test_containers_of_the_program_are_filled(resume, request):
-    if "background" in request.node.name and torch.__version__ < "2.7":
-        request.applymarker(pytest.mark.xfail(reason="this torch's async_save turns a named tuple into a plain one"))
-
+def test_containers_of_the_program_are_filled(resume):
     def containers(values):
         inner = Pair(deque(values), 1)
         return {"a": deque(values, 5), "b": {*values}, "c": bytearray(values), "d": array("i", values), "e": {"f": [inner]}}
