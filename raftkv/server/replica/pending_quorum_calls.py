@@ -162,7 +162,8 @@ class PendingQuorumCalls:
         for job, groups in by_job.items():
             report.heartbeats.add(job=job, replica_ids=groups)
         leader = self._informed_leader
-        answer = self._replica.peer_rpc.call(leader, PeerMethod.LIGHTHOUSE, report.SerializeToString(), FULL_REPORT_INTERVAL_S)
+        timeout_s = FULL_REPORT_INTERVAL_S + 2 * self._replica.flow_control.quorum_latency_s
+        answer = self._replica.peer_rpc.call(leader, PeerMethod.LIGHTHOUSE, report.SerializeToString(), timeout_s)
         answer.add_done_callback(lambda reply: self._on_response(leader, reply))
 
     def _on_response(self, leader: int, reply: Reply[bytes]) -> None:

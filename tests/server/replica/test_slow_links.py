@@ -8,13 +8,17 @@ from statistics import mean
 import pytest
 
 from raftkv.config import ServerConfig
+from raftkv.errors import TooManyRequestsError
+from raftkv.pb.torchft import QuorumMember
 from raftkv.server.node.component_settings import raft_config
 from raftkv.server.peer.codec import encode
 from raftkv.server.replica.flow_control import MAX_WINDOW_BYTES
+from raftkv.server.replica.leader import quorum_coordinator
 from raftkv.server.replica.peer_prober import PeerProber
 from raftkv_chaos.rigs import replicas
 from raftkv_chaos.rigs.leases import Leases
 from raftkv_chaos.rigs.replicas import simulate
+from tests.server.state.lighthouse.groups import JOB, Training
 
 MEGABYTE = 1_000_000
 
@@ -70,6 +74,21 @@ def test_reads_and_renewals_succeed_at_every_member_with_round_trips_of_700_ms(c
             assert await leases.renew(node, 7) == 10
 
     simulate(scenario, count=count)
+
+
+def test_a_follower_gets_the_response_of_the_lighthouse_with_round_trips_of_700_ms(monkeypatch):
+    monkeypatch.setattr(quorum_coordinator, "MAX_GROUPS", 0)  # a rejection does not go through the log
+
+    async def scenario(cluster):
+        training = Training(cluster)
+        await slow_down(cluster, 0.7)
+        calls = training.callers(await cluster.follower())
+        with pytest.raises(TooManyRequestsError):
+            async with asyncio.timeout(5):
+                await calls.call(JOB, QuorumMember(replica_id="a"))
+        training.stop()
+
+    simulate(scenario)
 
 
 def test_a_lost_read_is_retried_after_half_a_second_also_on_a_slow_link():
