@@ -49,13 +49,33 @@ class _Lookups:
     async def _run(self, host: str, port: int) -> Addresses:
         loop = asyncio.get_running_loop()
         began = loop.time()
-        found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        found = await _query(host, port)
         addresses = [(family, address) for family, _, _, _, address in found]
         now = loop.time()
         self.slow = {name: result for name, result in self.slow.items() if result.expires_at > now and name != (host, port)}
         if now - began >= SLOW_S:
             self.slow[host, port] = _SlowResult(addresses, now + MAX_AGE_S)
         return addresses
+
+
+async def _query(host: str, port: int) -> Sequence[Any]:
+    """Calls getaddrinfo. One lost packet also costs 5 s, so a second call races a slow one that has no stand-in."""
+    loop = asyncio.get_running_loop()
+
+    async def getaddrinfo() -> Sequence[Any]:
+        return await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+
+    queries = [loop.create_task(getaddrinfo())]
+    try:
+        done, _ = await asyncio.wait(queries, timeout=SLOW_S)
+        if not done and not last_slow_result(host, port):
+            queries.append(loop.create_task(getaddrinfo()))
+        done, _ = await asyncio.wait(queries, return_when=asyncio.FIRST_COMPLETED)
+        successful = [query for query in done if query.exception() is None]
+        return await (successful or queries)[0]
+    finally:
+        for query in queries:
+            query.cancel()
 
 
 _by_loop: WeakKeyDictionary[asyncio.AbstractEventLoop, _Lookups] = WeakKeyDictionary()

@@ -52,10 +52,9 @@ class ClientPart(ABC):
             while True:
                 async with asyncio.timeout(None if isinf(timeout) else timeout):
                     if stream is None:
-                        stream, _ = await self._get_dispatcher().stream(path, metadata)
-                        await stream.send(request.SerializeToString())
-                        stream.end()
-                    body = await stream.receive()
+                        stream, body = await self._get_dispatcher().server_stream(path, request, metadata)
+                    else:
+                        body = await stream.receive()
                 if body is None:
                     break
                 yield body

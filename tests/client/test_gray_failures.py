@@ -84,6 +84,17 @@ async def test_local_calls_stay_at_a_member_without_a_leader(servers):
     assert requests(servers) == [4, 0, 0]
 
 
+@pytest.mark.parametrize(
+    ("without_leader", "serializable", "expected"), [(2, False, [1, 1, 1]), (3, False, [2, 1, 1]), (1, True, [1, 0, 0])]
+)
+async def test_a_streamed_range_seeks_a_leader_as_other_reads_do(servers, without_leader, serializable, expected):
+    for server in servers[:without_leader]:
+        server.script = leaderless
+    async with client_of(servers) as client:
+        assert len([part async for part in client.range_stream("a", serializable=serializable)]) == 1
+    assert requests(servers) == expected
+
+
 async def test_a_write_in_doubt_is_not_resent_to_etcd(servers):
     async with client_of(servers) as client:
         await client.get("a")
@@ -130,7 +141,7 @@ async def test_a_lookup_outlives_its_dial_and_the_error_names_dns(servers, name_
     async with Client(named(servers[0]), dial_timeout=1, wait_for_ready=False) as client:
         with pytest.raises(ConnectError, match="DNS lookup has not finished"):
             await client.get("a")
-        assert name_server.lookups == 1
+        assert name_server.lookups <= 2
         name_server.release()
         await client.get("a")
 
@@ -153,19 +164,38 @@ async def test_a_connected_blocking_client_needs_no_dns(servers, name_server):
     [(0.01, 0, ["old", "new", "new"]), (5, 6, ["old", "old", "new"]), (5, 60, ["old", "new", "new"])],
 )
 def test_a_member_that_moves_is_found(lookup_s, pause_s, expected):
-    addresses = ["old", "new", "new"]
+    results = []
 
     async def getaddrinfo(host, port, **_):
         await asyncio.sleep(lookup_s)
-        return [(socket.AF_INET, 0, 0, "", addresses.pop(0))]
+        return [(socket.AF_INET, 0, 0, "", "new" if results else "old")]
 
     async def scenario():
         asyncio.get_running_loop().getaddrinfo = getaddrinfo
-        for address in expected:
-            assert await dns.look_up("member.test", 1) == [(socket.AF_INET, address)]
+        for _ in expected:
+            results.extend(await dns.look_up("member.test", 1))
             await asyncio.sleep(pause_s)
 
     run(scenario())
+    assert results == [(socket.AF_INET, address) for address in expected]
+
+
+@pytest.mark.parametrize(("lookups_s", "expected_s"), [([0.1], 0.1), ([5, 0], dns.SLOW_S), ([5, 5], 5)])
+def test_one_lost_dns_query_does_not_delay_a_connection_by_seconds(lookups_s, expected_s):
+    durations_s = iter(lookups_s)
+
+    async def getaddrinfo(host, port, **_):
+        await asyncio.sleep(next(durations_s))
+        return [(socket.AF_INET, 0, 0, "", "address")]
+
+    async def scenario():
+        loop = asyncio.get_running_loop()
+        loop.getaddrinfo = getaddrinfo
+        began = loop.time()
+        await dns.look_up("member.test", 1)
+        return loop.time() - began
+
+    assert run(scenario()) == pytest.approx(expected_s, abs=0.01)
 
 
 @pytest.mark.parametrize(

@@ -296,6 +296,27 @@ class CallDispatcher:
                 self.switch_from(channel.endpoint, error)
         raise ConnectError(failures)
 
+    async def server_stream(self, path: str, request: Message, metadata: Metadata) -> tuple[StreamCall, bytes | None]:
+        """As `stream`, but sends the only request, and also returns the first response. Seeks a leader as `call` does."""
+        await self._endpoints.wait_resolved()
+        endpoints = len(self._endpoints.all)
+        visits = endpoints if endpoints > 1 and needs_quorum(path, request, metadata) else 0
+        while True:
+            stream, endpoint = await self.stream(path, (*metadata, *NEEDS_LEADER) if visits else metadata)
+            try:
+                await stream.send(request.SerializeToString())
+                stream.end()
+                body = await stream.receive()
+            except BaseException:
+                stream.cancel()
+                raise
+            result = stream.result if body is None else None
+            if not (visits and result is not None and result.code and isinstance(error_of(result), NoLeaderError)):
+                return stream, body
+            stream.cancel()
+            self._endpoints.leave(endpoint)
+            visits -= 1
+
     async def _open_stream(self, channel: Channel, path: str, metadata: Metadata) -> StreamCall:
         credentials = self._credentials
         if credentials is None:
