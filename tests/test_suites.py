@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.makefiles import MAKEFILES
 from tests.suites import MARKED_FOLDERS, SUITES
 
 ROOT = Path(__file__).parents[1]
@@ -19,7 +20,7 @@ def test_each_marked_folder_exists():
 
 
 def test_the_makefile_runs_each_suite():
-    assert set(re.findall(r"--suite (\w+)", (ROOT / "Makefile").read_text())) == set(SUITES)
+    assert set(re.findall(r"--suite (\w+)", MAKEFILES)) == set(SUITES)
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@ import pytest
 
 from raftkv._torch_version import OLDEST, problem, refuse_old_launcher
 from tests.docs.pages import ROOT
+from tests.harness.makefiles import MAKEFILES
 
 
 @pytest.mark.parametrize(
@@ -42,4 +43,4 @@ def test_package_and_makefile_name_the_same_oldest_release():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     assert project["optional-dependencies"]["torch"] == [f"torch>={oldest},<3", "numpy"]
     assert project["entry-points"]["torch.backends"] == {"raftkv": "raftkv._torch_version:refuse_old_launcher"}
-    assert f"pytorch={oldest}.0" in (ROOT / "Makefile").read_text()
+    assert f"pytorch={oldest}.0" in MAKEFILES

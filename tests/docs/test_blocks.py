@@ -23,6 +23,7 @@ from tests.client.test_guide import run_program
 from tests.conftest import StartCluster
 from tests.docs.pages import PAGES, ROOT, blocks, examples, page_named
 from tests.docs.shell import Shell
+from tests.harness.makefiles import MAKEFILES
 from tests.harness.raftkv import RaftkvCluster
 
 RUN_LANGUAGES = {"python", "console"}
@@ -138,6 +139,6 @@ def test_commands_for_other_machines_have_valid_options(page: Path) -> None:
         if words[0] in OWN_PROGRAMS:
             _parse(OWN_PROGRAMS[words[0]], words[1:])
         elif words[0] == "make":
-            assert f"\n{words[1]}: " in (ROOT / "Makefile").read_text(), words
+            assert f"\n{words[1]}: " in MAKEFILES, words
         else:
             assert words[0] in OTHER_PROGRAMS, words
