@@ -119,9 +119,8 @@ def test_wait_outlasts_a_change_of_leader(start_cluster):
             return any(b"Rendezvous" in line and b'"Watch"' in line and line.endswith(b" 1.0\n") for line in response)
 
     with BlockingClient(cluster.endpoints, timeout=30) as client, ThreadPoolExecutor() as threads:
-        waiting = threads.submit(
-            run_raftkv, f"--endpoints={leader.endpoint}", "job", "wait", "x", "--for-start", "--timeout=1m"
-        )
+        options = ("--for-start", "--timeout=1m", "--idle-timeout=500ms")
+        waiting = threads.submit(run_raftkv, f"--endpoints={leader.endpoint}", "job", "wait", "x", *options)
         cluster.wait_until(is_watched, "the command waits")
         leader.kill()
         with client.rendezvous("x").participant("a", ONE) as node:

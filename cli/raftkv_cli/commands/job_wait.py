@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftkv.clock import unix_time
-from raftkv.errors import DeadlineExceededError, JobNotFoundError, UnavailableError
+from raftkv.errors import ConnectError, ConnectionBrokenError, DeadlineExceededError, JobNotFoundError, UnavailableError
 from raftkv.job_account import state_name
 from raftkv.pb import rendezvous as pb
 from raftkv.setting_text import duration_s
@@ -25,6 +25,7 @@ OUTCOME_CODES = {pb.SUCCEEDED: 0, pb.FAILED: 3, pb.CANCELED: 4}
 IDLE_CODES = {"abandoned": 5, "paused": 6}
 TIMEOUT_CODE = 75
 IDLE_POLL_S = 2.0
+OUTAGE_ERRORS = (ConnectError, ConnectionBrokenError, DeadlineExceededError, UnavailableError)
 MIN_UNIX_TIME = 1e9
 """A lower number is probably a duration without its unit."""
 
@@ -134,7 +135,7 @@ async def _time_of_end(client: "Client", name: str) -> float:
     while True:
         try:
             age_s = (await history_with_end(client, name)).closed_seconds
-        except (DeadlineExceededError, UnavailableError):
+        except OUTAGE_ERRORS:
             await asyncio.sleep(IDLE_POLL_S)
         else:
             return unix_time() - age_s if age_s else 0.0
@@ -143,7 +144,7 @@ async def _time_of_end(client: "Client", name: str) -> float:
 async def _until_idle(client: "Client", name: str, since: float | None, idle_s: float) -> pb.Standing:
     """Polls, because a watch is not notified when a node leaves a round that is still gathering."""
     while True:
-        with suppress(DeadlineExceededError, UnavailableError):
+        with suppress(*OUTAGE_ERRORS):
             status = await client.rendezvous(name).status()
             began_at = status.state.since_ms / 1000
             if state_name(status) in IDLE_CODES:
