@@ -24,9 +24,19 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini("raftkv_session_nodes", "the number of its members", default="1")
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
-    """Runs before conftest.py, which may import the application."""
+    """Runs before conftest.py and plugins such as pytest-django, which may import the application."""
     _start_session_cluster(early_config)
+
+
+@pytest.hookimpl(specname="pytest_load_initial_conftests")
+def pytest_export_again(early_config: pytest.Config) -> None:
+    """Plugins that set variables also try to run first, and may have named another cluster since."""
+    if _SESSION_CLUSTER in early_config.stash:
+        patch = pytest.MonkeyPatch()
+        early_config.add_cleanup(patch.undo)
+        _export(early_config.stash[_SESSION_CLUSTER], patch)
 
 
 def pytest_configure(config: pytest.Config) -> None:

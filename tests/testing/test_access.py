@@ -53,8 +53,12 @@ from raftkv.client import BlockingClient
 client = BlockingClient(timeout=60)
 client.get("connects")
 """
+PLUGIN = """
+def pytest_load_initial_conftests():
+    import application  # as pytest-django does
+"""
 TESTS = """
-from conftest import client
+from application import client
 
 def test_clean_up(raftkv_cluster):
     client.delete("precious")
@@ -75,12 +79,13 @@ def test_next(raftkv_client):
 def test_client_from_an_import_uses_the_cluster_of_the_session_or_is_reported(raftkv_node, tmp_path, has_setting):
     project = tmp_path / "project"
     project.mkdir()
-    (project / "conftest.py").write_text(APPLICATION)
+    (project / "application.py").write_text(APPLICATION)
+    (project / "framework.py").write_text(PLUGIN)
     (project / "test_app.py").write_text(TESTS + SHARED * has_setting)
     (project / "pyproject.toml").write_text("[tool.pytest.ini_options]\n" + "raftkv_session_cluster = true" * has_setting)
     (of_shell,) = raftkv_node.endpoints
     environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "RAFTKV_ENDPOINTS": of_shell}
-    command = [sys.executable, "-m", "pytest", "-p", "raftkv.testing.fixtures", "-W", "error"]
+    command = [sys.executable, "-m", "pytest", "-p", "raftkv.testing.fixtures", "-p", "framework", "-W", "error"]
     done = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False, timeout=100)
     assert done.returncode == 0, done.stdout + done.stderr
     reported = [line for line in done.stdout.splitlines() if " to 127.0.0.1" in line]
