@@ -32,8 +32,8 @@ SAME_SIZES = ("all_reduce", "broadcast", "reduce", "all_gather")
 MESSAGES = frozenset(
     ("isend", "irecv", "batch_isend_irecv", "send_object_list", "recv_object_list", "recv_forward", "recv_backward")
 )
-WAITS = frozenset(("wait", "is_completed"))
-"""The methods of an asynchronous collective. They have no frames of their own."""
+WAITS = frozenset(("wait", "wait_tensor", "is_completed"))
+"""The calls that wait for an asynchronous collective. They have no frames of their own."""
 
 
 class Collectives:
@@ -60,9 +60,8 @@ class Collectives:
             reading["activity"] = "MESSAGE" if "MESSAGE" in found else found[0]
             reading["on_host"] = not self._activities.ON_HOST.isdisjoint(found)
             reading["blocked"] = in_torch or "MESSAGE" in found
-        elif code is not None:
-            in_waiting_file = any(each in code.co_filename for each in self._activities.WAITING_FILES)
-            reading["may_wait"] = in_waiting_file or not WAITS.isdisjoint(code.co_names)
+        else:
+            reading["may_wait"] = self._may_wait(calls)
         reading["initializing"] = any(_is_initialization(each) for each, _ in calls)
         c10d = sys.modules.get("torch.distributed.distributed_c10d")
         if not hasattr(c10d, "_default_pg_init_method"):  # it is still being imported
@@ -86,6 +85,14 @@ class Collectives:
         if waits and "/autograd/" in calls[0][0].co_filename:
             waits = not _is_main_thread_runnable()
         return [self._place(calls, self._activities.TRAINING_LOOPS), found[0] if found else "OTHER", "waits" if waits else ""]
+
+    def _may_wait(self, calls: "Calls") -> bool:
+        """For a collective of gloo. Those of DTensor wait in an operator. NCCL's shutdown may wait for a rank that only uploads."""
+        code = next((each for each, _ in calls if not each.co_filename.endswith("/torch/_ops.py")), None)
+        if code is None or code.co_name == "destroy_process_group":
+            return False
+        in_waiting_file = any(each in code.co_filename for each in self._activities.WAITING_FILES)
+        return in_waiting_file or not WAITS.isdisjoint(code.co_names)
 
     def _groups(self, c10d: "Any") -> "dict[str, dict[str, Any]]":
         groups: dict[str, dict[str, Any]] = {}

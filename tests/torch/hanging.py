@@ -202,6 +202,16 @@ def uploads_after_a_monitored_barrier():
     save(9 * (RANK == 0))
 
 
+def waits_after_long_work():
+    if RANK == 0:
+        save(600)
+    work = dist.all_reduce(torch.ones(1), async_op=True)
+    for _ in range(15):
+        save(0.4)
+        save(0.4)
+    work.wait()
+
+
 def trains():
     for _ in range(40):
         reduce()

@@ -189,7 +189,9 @@ def test_stall_outside_of_process_groups_gets_a_note_and_is_not_ended(on, progra
 
 
 @pytest.mark.exhaustive
-@pytest.mark.parametrize(("program", "code"), [("uploads_after_a_monitored_barrier", 0), ("loader", 1)])
+@pytest.mark.parametrize(
+    ("program", "code"), [("uploads_after_a_monitored_barrier", 0), ("loader", 1), ("waits_after_long_work", 1)]
+)
 def test_standstill_timeout_without_the_recorder_spares_an_upload_and_ends_a_hang_in_backward(on, program, code):
     launchers = start(on, program, ours="standstill_timeout=4", TIMEOUT_S="600", **WITHOUT_RECORDER)
     assert [each.wait() for each in launchers] == [code, code]

@@ -44,6 +44,21 @@ def sample_in(*files):
     return Collectives(lambda file: file.startswith("/lib/"), activities).sample(calls)
 
 
+@pytest.mark.parametrize(
+    ("frames", "may_wait"),
+    [
+        ([f"{BACKWARD}:_engine_run_backward"], True),
+        (["/lib/torch/_ops.py:__call__", "/lib/torch/distributed/_functional_collectives.py:wait_tensor"], True),
+        (["/lib/torch/_ops.py:__call__", "export.py:quantize"], False),
+        (["/lib/torch/distributed/distributed_c10d.py:destroy_process_group"], False),
+    ],
+)
+def test_calls_that_may_wait_for_a_collective_of_gloo(frames, may_wait):
+    calls = [(compile("", file, "exec").replace(co_name=name), 1) for file, name in (each.split(":") for each in frames)]
+    reading = Collectives(lambda file: file.startswith("/lib/"), activities).read(calls, recorder=False)
+    assert reading["may_wait"] == may_wait
+
+
 def test_backward_pass_waits_only_while_the_main_thread_sleeps():
     def sample_until_it_waits():
         return any(sample_in(BACKWARD)[2] for _ in range(100_000))

@@ -153,6 +153,7 @@ class CollectiveReader:
         readings.overdue = is_overdue
         for worker, reading in enumerate(readings.workers):
             reading.steady = worker in steady
+            reading.moving &= not reading.steady  # no further report would correct it
             if not reading.groups:  # its track counts from the worker's start
                 reading.still_ms = round(1000 * still.polls * self._poll_s)
         still.reported, still.is_overdue = steady, is_overdue
