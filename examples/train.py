@@ -43,6 +43,7 @@ def main(checkpoint: Path) -> None:
     optimizer = torch.optim.SGD(model.parameters(), lr=0.05)
     first = restore(checkpoint, model, optimizer)
     print(f"rank {rank} of {world_size} begins at step {first}", flush=True)
+    print(f"rank {rank} is process {os.getpid()}", flush=True)
     if rank == 0 and first >= STEPS:
         print(f"{checkpoint} already has the last step: delete it to train again", flush=True)
     for step in range(first, STEPS):
@@ -61,6 +62,8 @@ def main(checkpoint: Path) -> None:
         print(f"loss {nn.functional.mse_loss(model.module(inputs), wanted).item():.12f}", flush=True)
     dist.barrier()
     dist.destroy_process_group()
+    if rank == 0:
+        print("training is complete", flush=True)
 
 
 def join_workers() -> torch.device:

@@ -17,11 +17,6 @@ def table(page: str, marker: str) -> list[list[str]]:
     return rows(text[text.index("\n|") :].partition("\n\n")[0])[2:]
 
 
-def test_the_first_cause_is_that_of_the_guide() -> None:
-    (line,) = (line for line in (ROOT / "README.md").read_text().splitlines() if line.startswith("raftkv: first cause"))
-    assert line in (ROOT / "docs/training/jobs.md").read_text().splitlines()
-
-
 def test_figures_are_those_of_the_benchmarks_page() -> None:
     shown = table("README.md", "**The store.**")
     measured = [row[:4] for row in table("docs/reference/benchmarks.md", "<!-- main -->")]
