@@ -2,6 +2,7 @@
 
 import os
 import re
+import sys
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from difflib import get_close_matches
@@ -99,6 +100,13 @@ class Group(_GlobalOptionsCommand, click.Group):
                 command.examples.partition("\n")[0] for command in commands if isinstance(command, Command) and command.examples
             )
         super().format_epilog(ctx, formatter)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Wraps a long summary, which click would truncate."""
+        commands = {name: self.get_command(ctx, name) for name in self.list_commands(ctx)}
+        shown = [(name, command) for name, command in commands.items() if command is not None and not command.hidden]
+        with formatter.section("Commands"):
+            formatter.write_dl([(name, command.get_short_help_str(limit=sys.maxsize)) for name, command in shown])
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         self.format_commands(ctx, formatter)

@@ -21,7 +21,7 @@ COMPLETION_VARIABLE = "_RAFTKV_COMPLETE"
 SECTIONS = {
     "Keys": {
         "get": LazyCommand("raftkv_cli.commands.key_value:get", "Read a key or a range of keys."),
-        "ls": LazyCommand("raftkv_cli.commands.ls:ls", "List one level of keys, with the number of keys in each folder."),
+        "ls": LazyCommand("raftkv_cli.commands.ls:ls", "List one level of keys, with the number of keys in each directory."),
         "put": LazyCommand("raftkv_cli.commands.key_value:put", "Write a key."),
         "del": LazyCommand("raftkv_cli.commands.key_value:delete", "Remove a key or a range of keys."),
         "txn": LazyCommand("raftkv_cli.commands.transaction:txn", "Execute several operations as one transaction."),

@@ -48,7 +48,7 @@ def cli() -> None:
     """Check histories of operations."""
 
 
-@cli.command(epilog=CHECK_EXAMPLES)
+@cli.command(epilog=CHECK_EXAMPLES, short_help="Check a recorded history for consistency.")
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option(
     "--model", "-m", required=True, type=click.Choice(sorted(CHECKERS)), help="The model to check the history against."

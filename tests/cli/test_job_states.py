@@ -13,6 +13,7 @@ from raftkv.pb import rendezvous as pb
 from raftkv_cli.commands.job import job
 from raftkv_cli.commands.job_config import config
 from raftkv_cli.commands.job_wait import TimeType
+from raftkv_cli.commands.member import member
 from raftkv_cli.formats.job import JobDetails, JobHistory, JobList
 from raftkv_cli.formats.printable import OutputStyle
 from tests.cli.test_jobs import raftkv
@@ -102,7 +103,7 @@ def test_times_are_read_as_people_write_them():
             TimeType().convert(text, None, None)
 
 
-@pytest.mark.parametrize("group", [job, config])
+@pytest.mark.parametrize("group", [job, config, member])
 def test_help_truncates_no_summary(group):
     commands = group.get_help(click.Context(group, terminal_width=78)).partition("Commands:")[2].partition("Options:")[0]
     assert "watch" in commands

@@ -64,7 +64,7 @@ class NoResultError(click.ClickException):
     exit_code = NO_RESULT
 
 
-@click.command(epilog=EXAMPLES)
+@click.command(epilog=EXAMPLES, short_help="Inject faults into real processes, and check consistency.")
 @click.option(
     "--target", type=click.Choice(sorted(TARGETS)), default="raftkv", show_default=True, help="The system under test."
 )
@@ -92,7 +92,7 @@ class NoResultError(click.ClickException):
 @click.option(
     "--folder",
     type=click.Path(path_type=Path, file_okay=False),
-    help="Folder for all results.  [default: a new one, named after the date]",
+    help="Directory for all results.  [default: a new one, named after the date]",
 )
 @click.option(
     "--schedule",

@@ -36,7 +36,7 @@ A file for --plant has a table for each bug:
 """
 
 
-@click.command("mutants", epilog=EXAMPLES)
+@click.command("mutants", epilog=EXAMPLES, short_help="Plant known bugs, and report which test finds each.")
 @click.option("--only", default="", help="Comma-separated ids or their first letters, such as R3,W,K1b.  [default: all]")
 @click.option("--plant", type=click.File(encoding="utf-8-sig"), help="Hunt the bugs of this file instead of the catalogue's.")
 @click.option(

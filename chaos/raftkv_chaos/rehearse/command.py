@@ -42,8 +42,8 @@ def _seconds(text: str) -> float:
 @click.option("--nodes", "--nnodes", type=_COUNT, default=2, help="Nodes at the start, all on this machine.")
 @click.option("--nproc-per-node", "--nproc_per_node", type=_COUNT, default=1, help="Workers of each node.")
 @click.option("--timeout", type=_seconds, metavar="DURATION", default="10m", help="The longest time without progress.")
-@click.option("--writable", type=_FOLDER, multiple=True, help="A real folder that the program may change, such as a cache.")
-@click.option("--readable", type=_INPUT, multiple=True, help="A real file or folder with inputs that look like checkpoints.")
+@click.option("--writable", type=_FOLDER, multiple=True, help="A real directory that the program may change, such as a cache.")
+@click.option("--readable", type=_INPUT, multiple=True, help="A real file or directory with inputs that look like checkpoints.")
 @click.option("--logs", type=_FOLDER, help="Keep the program's output here.  [default: only if the status is not 0]")
 @click.option("--preload/--no-preload", default=True, help="Import the frameworks once for all workers.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON instead of the table.")
@@ -70,7 +70,7 @@ def rehearse(
     """Check that faults do not change your PyTorch training.
 
     Runs the first steps of PROGRAM under torchrun on this machine: twice undisturbed, once without raftkv, and then with a kill,
-    a notice and requeue, growth and shrinking. Compares the samples, learning rates, gradients and weights of each step.
+    a preemption and requeue, scaling up and down. Compares the samples, learning rates, gradients and weights of each step.
     It needs no cluster, and leaves your checkpoints and jobs alone.
 
     The exit status is 0 if all is the same, 1 for a difference, and 2 if it cannot tell.

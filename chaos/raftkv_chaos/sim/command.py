@@ -59,7 +59,7 @@ class Seeds(click.ParamType):  # type: ignore[type-arg]  # not generic in click 
         return seeds
 
 
-@click.command(epilog=EXAMPLES)
+@click.command(epilog=EXAMPLES, short_help="Run the deterministic simulator.")
 @click.option("--seeds", type=Seeds(), default="0..100", show_default=True, help="A seed, or A..B for the seeds from A to B-1.")
 @click.option("--jobs", type=click.IntRange(min=1), default=1, show_default=True, help="Number of processes.")
 @click.option(
@@ -98,7 +98,7 @@ class Seeds(click.ParamType):  # type: ignore[type-arg]  # not generic in click 
     "--folder",
     type=click.Path(path_type=Path, file_okay=False),
     default=Path(),
-    help="Folder for reports.  [default: current folder]",
+    help="Directory for reports.  [default: the current one]",
 )
 @click.option("--shrink/--no-shrink", default=True, show_default=True, help="Reduce failing cases.")
 @click.option("--failures", type=click.IntRange(min=1), default=5, show_default=True, help="Stop after this many failures.")
@@ -122,7 +122,7 @@ def sim(  # noqa: PLR0917  (click passes them by name)
 ) -> None:
     """Run raftkv in a deterministic simulator under virtual time, with faults from each seed.
 
-    A seed always gives the same run. A seed that fails leaves a folder with its history, its log, a report, and the smallest case
+    A seed always gives the same run. A seed that fails leaves a directory with its history, its log, a report, and the smallest case
     found that fails the same check.
     """
     if coverage and obstacle():

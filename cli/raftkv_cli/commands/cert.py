@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 DURATION = DurationType(likely_unit="d")
 CA_VALIDITY, VALIDITY = "10y", "1y"
 _DIRECTORY = click.option(
-    "--dir", "folder", type=PathType(file_okay=False), default="pki", show_default=True, help="Folder of the authority."
+    "--dir", "folder", type=PathType(file_okay=False), default="pki", show_default=True, help="Directory of the CA."
 )
 _VALID_FOR = click.option("--valid-for", type=DURATION, default=VALIDITY, show_default=True, help="Validity, such as 90d.")
 

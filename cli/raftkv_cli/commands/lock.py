@@ -34,7 +34,7 @@ TIMEOUT_HELP = "Maximum wait for another holder, then exit code 75; 0s: do not w
 STATUS_HELP = "Only print the holder and the waiting clients in order, with host, process and since when."
 GRACE_HELP = (
     "Time between SIGTERM and SIGKILL when the hold ends, and for processes that a stopped program leaves behind. "
-    "If a holder with a program is cut off, the next one waits for --ttl, this time, and a second."
+    "If a holder with a program is partitioned, the next one waits for --ttl, this time, and a second."
 )
 HEALTH_FAILURES = 3
 
@@ -197,7 +197,7 @@ def elect(
     the program is terminated. Without a program, prints the proposal once it leads.
 
     After a failed health check or `raftkv hand-over`, it stops the program, resigns, and campaigns again. Without --timeout, a
-    waiting candidate outlasts an outage of the cluster.
+    waiting candidate survives a cluster outage.
     """
     task = _Task(program_arguments(click.get_current_context()), timeout, grace, _health_check(name, ttl, health))
     if status:

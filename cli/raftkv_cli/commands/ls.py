@@ -33,9 +33,9 @@ PAGE_KEYS = 1000
 @click.option("--rev", type=REVISION, default=0, help="List at this revision; 0: the current one.")
 @with_cli_context
 def ls(cli: CliContext, /, *, prefix: bytes, rev: int) -> None:
-    """List one level of keys, with the number of keys in each folder.
+    """List one level of keys, with the number of keys in each directory.
 
-    A folder is the part of a key up to a slash. PREFIX is a folder, with or without its slash, or else the beginning of names.
+    A directory is the part of a key up to a slash. PREFIX is a directory, with or without its slash, or else the beginning of names.
     """
     if cli.settings.write_out == "protobuf":
         raise click.UsageError("protobuf not supported as output format")

@@ -184,7 +184,7 @@ class ServeCommand(click.Command):
     is_eager=True,
     expose_value=False,
     callback=_read_file,
-    help="File with the same settings, in TOML or in etcd's YAML; flags and variables take precedence.",
+    help="File with the same settings, in TOML or in etcd's YAML; flags and environment variables take precedence.",
 )
 @click.option(
     "--feature-gates",

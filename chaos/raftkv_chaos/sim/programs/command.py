@@ -45,7 +45,7 @@ class Result(NamedTuple):
     runs: int = 1
 
 
-@click.command(epilog=EXAMPLES)
+@click.command(epilog=EXAMPLES, short_help="Test the client's recipes with generated programs.")
 @click.option("--seeds", type=Seeds(), default="0..100", show_default=True, help="A seed, or A..B for the seeds from A to B-1.")
 @click.option("--jobs", type=click.IntRange(min=1), default=1, show_default=True, help="Number of programs at a time.")
 @click.option("--recipe", "recipes", type=Names(MODELS, "recipes"), help=f"Only these, comma-separated: {', '.join(MODELS)}.")
