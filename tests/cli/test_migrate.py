@@ -240,3 +240,17 @@ async def test_etcd_gets_no_read_only_transaction_because_its_cancellation_can_c
         found = await SourceCluster(client).values([b"a", b"b"], revision)
     assert [each.value for each in found.values()] == [b"old", b"old"]
     assert calls(source, "Txn") == 0
+
+
+def test_a_deletion_in_the_new_cluster_is_reported_and_costs_no_other_write(start_cluster):
+    source, target = start_cluster(RaftkvCluster), start_cluster(RaftkvCluster)
+    old, new = source.nodes[0], target.nodes[0]
+    put(old, b"done")
+    put(old, b"result")
+    with Conversation([*RAFTKV, *migrate(source, target)]) as running:
+        running.read_until(b"Following the old cluster")
+        running.end(signal.SIGKILL)
+    new.caller.ask(rpc.DeleteRangeRequest(key=b"done"))
+    put(new, b"result", b"of an early client")
+    assert "differ at key b'done'" in raftkv([], *migrate(source, target, "--cut-over"), code=1)
+    assert b"of an early client" in [one.value for one in everything(new)]

@@ -13,7 +13,7 @@ from raftkv.errors import CompactedError, RequestError
 from raftkv.pb import rpc
 from raftkv_cli.migration import MARKER
 from raftkv_cli.migration.leases import LeaseMirror
-from raftkv_cli.migration.plan import KeyChange, by_revision, put_order
+from raftkv_cli.migration.plan import KeyChange, KeyRevisions, by_revision, put_order
 from raftkv_cli.migration.source import PAGE_KEYS, TOO_MUCH, SourceCluster
 from raftkv_cli.migration.target import TargetCluster
 
@@ -67,7 +67,7 @@ class Migration:
 
     async def _rewind_to_expired_keys(self) -> None:
         """Copies of leases expire during an interruption, with their keys. Putting only those again would move a lock's holder
-        behind its waiters, so the copy goes back to the creation of the first missing key.
+        behind its waiters, so the copy goes back to the creation of the first expired key.
         """
         progress = self._target.progress
         if not progress.at:
@@ -77,11 +77,19 @@ class Migration:
         snapshot = max(progress.snapshot, progress.at)
         keys = await self._source.keys(snapshot)
         present = {each.key for each in await SourceCluster(self._target.client).keys(0)}
-        missing = [each.create_revision for each in keys if each.key not in present and each.create_revision <= progress.at]
-        if missing:
-            first = min(missing)
+        missing = [each for each in keys if each.key not in present and each.create_revision <= progress.at]
+        first = await self._first_with_lease(missing, snapshot)  # a client has deleted the others, which the comparison reports
+        if first is not None:
             later = [each.key for each in keys if each.create_revision >= first and each.key in present]
             await self._target.rewind(later, snapshot=snapshot, at=first - 1)
+
+    async def _first_with_lease(self, keys: list[KeyRevisions], revision: int) -> int | None:
+        """The lowest create revision of those keys that have a lease."""
+        for each in sorted(keys, key=lambda each: each.create_revision):
+            values = await self._source.values([each.key], revision)
+            if values[each.key].lease:
+                return each.create_revision
+        return None
 
     async def _copy(self) -> int:
         """Copies the keys as of the snapshot revision; returns their number."""
