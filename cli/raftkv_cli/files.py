@@ -134,9 +134,9 @@ def open_part(path: Path) -> Iterator[BinaryIO]:
         name = path.with_name(f".{path.name}.{os.urandom(4).hex()}.part")
         try:
             # Syncs each buffer. If a large file were written at once, the log of a node on the same disk would wait for it.
-            with open(name, "xb", buffering=SYNCED_BYTES, opener=_open_synced) as part:
+            with open(name, "x+b", buffering=SYNCED_BYTES, opener=_open_synced) as part:
                 with suppress(OSError):  # on a file system without locks, no file counts as abandoned
-                    fcntl.flock(part, fcntl.LOCK_EX)
+                    fcntl.flock(part, fcntl.LOCK_SH)  # the check of an etcd snapshot locks it too; NFS needs read access
                 if name.exists():  # otherwise another writer has deleted it before it was locked
                     yield part
                     return

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 CONFIRM_TIMEOUT_S = 3.0
 """For the linearizable read before a snapshot. An election takes less."""
+_LOOKUP_TIMEOUT_S = 12.0
+"""Each name server that hangs costs 5 s."""
 _MAY_BE_STALE = (
     "Warning: the snapshot may be stale, because its member has not confirmed a linearizable read: it may be partitioned or a "
     "learner, or the cluster has no quorum. Check with: raftkv endpoint status --cluster"
@@ -138,15 +140,42 @@ async def _first_confirmed(clients: "list[Client]") -> _Confirmation | None:
     found: list[_Confirmation] = []
 
     async def read(client: "Client") -> None:
-        with suppress(RaftKVError):
-            response = await client.range(b"\0", keys_only=True, timeout=CONFIRM_TIMEOUT_S)
-            found.append(_Confirmation(client, response.header.revision))
+        revision = await _confirmed_revision(client)
+        if revision is not None:
+            found.append(_Confirmation(client, revision))
             for each in reads:
                 each.cancel()
 
     async with asyncio.TaskGroup() as tasks:
         reads = [tasks.create_task(read(client)) for client in clients]
     return found[0] if found else None
+
+
+async def _confirmed_revision(client: "Client") -> int | None:
+    """For a client of one endpoint. If that has several addresses, a timeout moves the client to the next one."""
+    servers = await _count_servers(client.endpoints[0])
+    if servers > 1:
+        with suppress(RaftKVError):  # with slow DNS, a client chooses its address only during the first call
+            await client.status(timeout=CONFIRM_TIMEOUT_S)
+    for _ in range(servers):
+        with suppress(RaftKVError):
+            response = await client.range(b"\0", keys_only=True, timeout=CONFIRM_TIMEOUT_S)
+            return response.header.revision
+    return None
+
+
+async def _count_servers(endpoint: str) -> int:
+    """The client reuses the result of a slow lookup, so that takes no time from the read."""
+    from raftkv.client.transport.endpoint import parse_endpoint
+    from raftkv.client.transport.resolver import servers_of
+    from raftkv.dns import look_up
+
+    name = parse_endpoint(endpoint, tls=False)
+    try:
+        async with asyncio.timeout(_LOOKUP_TIMEOUT_S):
+            return len(servers_of(name, await look_up(name.host, name.port)))
+    except (OSError, UnicodeError):  # the download reports it
+        return 1
 
 
 async def _download(client: "Client", file: BinaryIO, *, etcd_format: bool) -> None:
