@@ -193,7 +193,7 @@ class Saves:
 
     def _may_delete(self, saved: Manifest) -> bool:
         inside = saved.location.startswith(f"{self.training.folder}/")
-        return bool(saved.survivor) or (inside and not manifest.is_url(saved.location))
+        return bool(saved.survivor) or (inside and not manifest.is_url(saved.location) and not _is_copy_of_unfinished(saved))
 
     def amend(self, index: int = 0, /, **changes: Any) -> None:
         """Changes the manifest of one of the `checkpoints`, if this job has written it."""
@@ -218,3 +218,9 @@ class Saves:
         """A folder in which this training neither overwrites nor rotates the checkpoints of others."""
         name = re.sub(r"[^\w.-]", "_", f"job-{self.training.job}-{self.training.name}")
         return posixpath.join(self.training.folder, name)
+
+
+def _is_copy_of_unfinished(saved: Manifest) -> bool:
+    """A subclass of the Trainer may copy a checkpoint to another name within its save, and so with the mark."""
+    own_names = rf"checkpoint-{saved.step}|step-{saved.step:08}-world-[\d-]+"
+    return saved.unfinished and not re.fullmatch(own_names, posixpath.basename(saved.location))
