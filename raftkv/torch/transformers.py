@@ -388,11 +388,14 @@ class RaftkvCallback(TrainerCallback):
         location = f"{self._folder}/{PREFIX_CHECKPOINT_DIR}-{step}"
         is_new = not Path(location).exists()  # otherwise it may be the best checkpoint, or a user's
         self._run.saves.claim_folder()
-        with reporting_free_space(location):
-            if is_new:
+        with ExitStack() as on_failure, reporting_free_space(location):
+            if is_new and private.has_own_save(trainer):  # a mark would create the directory
+                on_failure.callback(self._remove_failed_save, location, step)
+            elif is_new:
                 self._run.saves.mark_unfinished(location, step)
             with replaced(trainer.args, save_total_limit=None), self._run.stops.timing_save():
                 save(*args, **options)
+            on_failure.pop_all()
             self._run.saves.has_diverged = write_digests(trainer, location)
         any_worker(False)  # waits until all have written
         before_evaluation = self._epoch_end.should_evaluate and not trainer.control.should_training_stop
@@ -403,6 +406,11 @@ class RaftkvCallback(TrainerCallback):
         self._rotation_due = True
         if not self._epoch_end_due:  # otherwise a planned stop may overwrite this checkpoint, so the one before must stay
             self._rotate()
+
+    def _remove_failed_save(self, location: str, step: int) -> None:
+        """The Trainer writes its state last, so with that file only the program's later work has failed."""
+        if not Path(location, TRAINER_STATE_NAME).exists():
+            self._run.saves.delete_failed(location, step)
 
     def _rotate(self) -> None:
         trainer = self._trainer

@@ -34,6 +34,7 @@ NAMES = (
     SAVE,
     "_determine_best_metric",
     "_evaluate",
+    "_save",
     "_train_batch_size",
     "_rotate_checkpoints|transformers.trainer_utils:rotate_checkpoints",
     "get_batch_samples",
@@ -96,3 +97,9 @@ def rotate(trainer: Trainer, folder: str, *, by_time: bool) -> None:
     else:
         limit, best = trainer.args.save_total_limit, trainer.state.best_model_checkpoint
         transformers.trainer_utils.rotate_checkpoints(folder, limit, best, use_mtime=True)
+
+
+def has_own_save(trainer: Trainer) -> bool:
+    """Whether the program has replaced a method that may create a checkpoint's directory, and may expect that it does not exist."""
+    modules = [getattr(getattr(type(trainer), name), "__module__", "") for name in (SAVE, "save_model", "_save")]
+    return not all(module.startswith(("transformers.", "trl.")) for module in modules)

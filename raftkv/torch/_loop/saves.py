@@ -80,10 +80,17 @@ class Saves:
     def mark_unfinished(self, location: str, step: int) -> None:
         """Comes before the files of a checkpoint that is a folder, so that the next world deletes them if the save fails."""
         if self.writes:
-            training = self.training
-            Manifest(
-                location, step, training.job, training.folder, training.name, training.number, self.serial + 1
-            ).write_ahead(is_folder=True)
+            self._begun(location, step).write_ahead(is_folder=True)
+
+    def delete_failed(self, location: str, step: int) -> None:
+        """For a save that could not be marked."""
+        self.delete([self._begun(location, step)])
+
+    def _begun(self, location: str, step: int) -> Manifest:
+        training = self.training
+        return Manifest(
+            location, step, training.job, training.folder, training.name, training.number, self.serial + 1, unfinished=True
+        )
 
     def unfinished(self) -> list[Manifest]:
         """This training's saves that have failed or are in progress. Not collective."""
