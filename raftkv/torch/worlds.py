@@ -134,7 +134,8 @@ class World:
     def is_ended_by(self, error: BaseException) -> bool:
         """Whether the function's exception is an effect of the world's end, and no failure of this worker."""
         self._planned = isinstance(error, PlannedStop)
-        by_peer = not isinstance(error, KeyboardInterrupt | SystemExit) and is_peer_failure(error)
+        is_exit = isinstance(error, KeyboardInterrupt | SystemExit)
+        by_peer = not is_exit and (is_peer_failure(error) or self._kept.window.is_granted)
         if by_peer and not self._heard.is_set():
             self._handover.collective_failed()
         self._kept.end_loops()

@@ -58,6 +58,13 @@ def test_under_gloo_that_worker_stays(run):
     assert has_stayed(run(STAYING, "validation", "gloo", "lazy"))
 
 
+@exhaustive
+def test_a_worker_stays_if_the_result_of_an_aborted_collective_breaks_its_save(run):
+    agent = run(STAYING, "save", "nccl", "lazy")
+    assert has_stayed(agent)
+    assert agent.said("continuing after step 3 from memory")
+
+
 @pytest.mark.parametrize(("moment", "seeding"), [("backward", "lazy"), ("vote", "eager")])
 def test_a_worker_stays_within_a_step_and_draws_what_a_new_one_does(run, moment, seeding):
     agent = run(STAYING, moment, "nccl", seeding)

@@ -25,21 +25,22 @@ class AbortWindow:
         self._lock = threading.Lock()
         self._is_open = False
         self._is_requested = False
-        self._is_granted = False
+        self.is_granted = False
+        """Whether NCCL may have been aborted. Its arbitrary values can then cause any exception."""
         self._has_optimizer = False
 
     def request_abort(self) -> bool:
         """Returns whether NCCL may be aborted. The request stands, so the next opening grants it, however short that is."""
         with self._lock:
             self._is_requested = True
-            self._is_granted |= self._is_open
-            return self._is_granted
+            self.is_granted |= self._is_open
+            return self.is_granted
 
     def open(self) -> None:
         """The program has passed control to raftkv."""
         with self._lock:
             self._is_open = True
-            self._is_granted |= self._is_requested
+            self.is_granted |= self._is_requested
 
     def close(self) -> None:
         """The program goes on. Raises RoundOverError if NCCL may have been aborted."""
@@ -49,7 +50,7 @@ class AbortWindow:
 
     def check(self) -> None:
         """Raises RoundOverError if NCCL may have been aborted."""
-        if self._is_granted:
+        if self.is_granted:
             raise RoundOverError("the round has ended, so the results of its last collectives do not count")
 
     def begin_step(self) -> None:

@@ -6,6 +6,7 @@ import sys
 
 import torch
 import torch.distributed as dist
+from torch.distributed.checkpoint import FileSystemWriter
 from torch.nn.parallel import DistributedDataParallel
 
 from raftkv.client import BlockingClient
@@ -37,6 +38,17 @@ def validate(moment, step):
         report(f"validates {loss.item():.0f}")
 
 
+def finish_save(*arguments, finish=FileSystemWriter.finish, **options):
+    reach("save", STEPS - 1)
+    finish(*arguments, **options)
+
+
+def used_memory(*size, empty=torch.empty, **options):
+    """The size that an aborted `broadcast_object_list` leaves is then invalid in each run."""
+    tensor = empty(*size, **options)
+    return tensor.fill_(-1) if tensor.is_cuda and tensor.dtype == torch.int64 else tensor
+
+
 @in_each_world
 def train():
     report(f"is process {os.getpid()}, with CUDA {torch.cuda.is_initialized()}")
@@ -63,6 +75,9 @@ def train():
     dist.destroy_process_group()
 
 
+if MOMENT == "save":
+    FileSystemWriter.finish = finish_save
+    torch.empty = used_memory
 if SEEDING == "eager":
     torch.cuda.init()
 torch.manual_seed(7)
