@@ -102,7 +102,7 @@ def test_backup_is_restored_to_three_members(tmp_path: Path) -> None:
 
 
 def test_the_last_member_continues_after_the_loss_of_the_quorum(tmp_path: Path) -> None:
-    status, serve, health = commands("quorum-loss", "Recover from the loss of the quorum")
+    status, serve, health = commands("quorum-loss", "Disaster recovery after quorum loss")
     cluster = RaftkvCluster(tmp_path, size=3)
     nodes = dict(zip("abc", cluster.nodes, strict=True))
     for name, node in nodes.items():
