@@ -32,7 +32,7 @@ def etcd_flags() -> Iterator[str]:
         (Support.REFUSED, "Flags that are refused"),
     ):
         yield f"### {title}\n"
-        yield f"| Flags of etcd | {'Differences' if support is Support.SAME else 'Reason'} |"
+        yield f"| etcd flags | {'Differences' if support is Support.SAME else 'Reason'} |"
         yield "|---|---|"
         for flags in ETCD_FLAGS:
             if flags.support is support:
@@ -42,12 +42,14 @@ def etcd_flags() -> Iterator[str]:
 
 def job_options() -> Iterator[str]:
     """Every option of launchers."""
-    for title, options in (
-        ("Settings of the job", JOB_OPTIONS),
-        ("Options of a node", NODE_OPTIONS),
-        ("Only for torchrun", TORCHRUN_OPTIONS),
-        ("Embedded members", EMBED_OPTIONS),
+    for title, former_anchor, options in (
+        ("Job settings", "settings-of-the-job", JOB_OPTIONS),
+        ("Node options", "options-of-a-node", NODE_OPTIONS),
+        ("Only for torchrun", "", TORCHRUN_OPTIONS),
+        ("Embedded members", "", EMBED_OPTIONS),
     ):
+        if former_anchor:
+            yield f'<a id="{former_anchor}"></a>\n'
         yield f"## {title}\n"
         yield "| Option | Type | Default | Meaning |"
         yield "|---|---|---|---|"

@@ -163,7 +163,7 @@ class ServerConfig:
     )
     instance_id: str = _option(
         "",
-        "With `auto`: a text that a restart keeps and a new deployment changes, such as a pod's UID. A removed member that gets "
+        "With `auto`: an id that survives restarts but changes on redeployment, such as a pod's UID. A removed member that gets "
         "another one renames its data directory and joins again. Default: a removed member always exits.",
     )
     force_new_cluster: bool = _option(
@@ -185,7 +185,7 @@ class ServerConfig:
     )
     compact_hash_check_time: str = _option(
         "1m",
-        "Interval between two comparisons of the data at the latest compaction. The default is prolonged so that they take at most 2 % of a core.",
+        "Interval between two comparisons of the data at the latest compaction. The default is extended so that they take at most 2 % of a core.",
         "experimental-compact-hash-check-time",
     )
     heartbeat_interval: int = _option(100, "Milliseconds between heartbeats of the leader.")
