@@ -51,121 +51,121 @@ nav:
   - Home: index.md
   - Start:
       - Installation: start/install.md
-      - Tutorial: start/tutorial.md
-      - Concepts: start/concepts.md
-  - Run a training:
-      - Train with torchrun: training/torchrun.md
-      - Switch from c10d: training/from-c10d.md
-      - Train without a cluster: training/embedded.md
-      - Run a job again: training/run-again.md
-      - Run on Slurm: training/slurm.md
-      - Run in Kubernetes: training/kubernetes.md
-      - Use another launcher: training/launchers.md
-      - JAX: training/jax.md
-      - torchft's lighthouse: training/torchft.md
-  - Lose less work:
-      - Stop a job without losing work: training/schedulers.md
-      - Hugging Face's Trainer: training/frameworks.md
-      - Lightning: training/lightning.md
-      - A custom training loop: training/custom-loop.md
-      - Grow and shrink a training: training/sizes.md
-      - Restart faster: training/restart-faster.md
-      - Lose no step at a failure: training/survivors.md
-      - Rehearse a training: training/rehearse.md
-      - Check raftkv on your GPUs: training/gpus.md
-  - When a job goes wrong:
-      - When a job fails, waits or hangs: training/jobs.md
-      - Learn that a job has failed or hangs: training/alerts.md
-      - Find the rank that slows a job down: training/slow-jobs.md
-      - Exclude a bad node, and bring it back: training/bad-nodes.md
-      - Troubleshooting training jobs: training/troubleshooting-jobs.md
+      - Getting started tutorial: start/tutorial.md
+      - Concepts and glossary: start/concepts.md
+  - Distributed training:
+      - Fault-tolerant PyTorch training with torchrun: training/torchrun.md
+      - Migrate from the c10d rendezvous backend: training/from-c10d.md
+      - Train without a separate cluster: training/embedded.md
+      - Rerun, resume or reopen a job: training/run-again.md
+      - Multi-node training on Slurm: training/slurm.md
+      - Distributed training on Kubernetes and Kubeflow: training/kubernetes.md
+      - Accelerate, submitit and other launchers: training/launchers.md
+      - Fault-tolerant multi-host JAX: training/jax.md
+      - A highly available torchft lighthouse: training/torchft.md
+  - Checkpoints and recovery:
+      - "Preemption: save a checkpoint on SIGTERM": training/schedulers.md
+      - Fault tolerance for the Hugging Face Trainer: training/frameworks.md
+      - Resume PyTorch Lightning mid-epoch: training/lightning.md
+      - Checkpoint and resume a custom training loop: training/custom-loop.md
+      - "Elastic training: scale up and down": training/sizes.md
+      - Restart workers faster by preloading imports: training/restart-faster.md
+      - Recover from worker failure without rollback: training/survivors.md
+      - Test that training resumes correctly: training/rehearse.md
+      - Test CUDA and NCCL support on your GPUs: training/gpus.md
+  - Debug a job:
+      - Find the root cause of a crash or hang: training/jobs.md
+      - Alert on failed and hung jobs: training/alerts.md
+      - Find the straggler in a slow training job: training/slow-jobs.md
+      - Exclude bad nodes and run health checks: training/bad-nodes.md
+      - Troubleshooting torchrun errors and training jobs: training/troubleshooting-jobs.md
   - Applications:
-      - The Python client: applications/client.md
-      - Leader election: applications/leader-election.md
-      - Run a periodic job in one of several workers: applications/periodic-jobs.md
-      - Locks: applications/locks.md
-      - Watch and cache keys: applications/watches.md
-      - Leases: applications/leases.md
-      - Queues, barriers and service discovery: applications/recipes.md
-      - Command line: applications/cli.md
-      - Containers and proxies: applications/containers.md
-      - Run members in your own program: training/embed-in-a-program.md
-      - Testing your application: applications/testing.md
+      - "Python client: asyncio and blocking": applications/client.md
+      - Leader election in Python: applications/leader-election.md
+      - Run a scheduled job in only one worker: applications/periodic-jobs.md
+      - Distributed locks and fencing tokens: applications/locks.md
+      - Watch keys for changes and cache them: applications/watches.md
+      - "Leases: key TTL, expiry and keep-alive": applications/leases.md
+      - Distributed queues, barriers and service discovery: applications/recipes.md
+      - Command-line client (etcdctl compatible): applications/cli.md
+      - Clients in Docker and behind load balancers: applications/containers.md
+      - Embed a cluster in a Python program: training/embed-in-a-program.md
+      - Test your application with pytest: applications/testing.md
   - Operations:
-      - From empty machines to production: operations/production.md
-      - Run a member as a service: operations/deployment.md
-      - Run a cluster in Kubernetes: operations/helm.md
-      - Run a cluster across zones or regions: operations/multi-region.md
-      - Secure a cluster with TLS: operations/security.md
-      - Add users and roles: operations/users.md
-      - Let two teams share a cluster: operations/teams.md
-      - Limit a tenant with a quota: operations/quotas.md
-      - Monitor a cluster: operations/monitoring.md
-      - Back up and restore: operations/backups.md
-      - Compact the history: operations/compaction.md
-      - Upgrade a cluster: operations/upgrades.md
-      - Add, remove and move members: operations/members.md
-      - A game day on your own cluster: operations/game-days.md
-  - When a cluster goes wrong:
-      - Runbooks: operations/runbooks.md
-      - Troubleshooting: operations/troubleshooting.md
-      - Replace a dead member: operations/replace-member.md
-      - Recover from the loss of the quorum: operations/quorum-loss.md
-      - Recover from damaged data: operations/damaged-data.md
-      - Find out why requests are slow: operations/slow-requests.md
-  - In place of etcd:
-      - Replacing etcd: operations/replacing-etcd.md
-      - Software that runs on raftkv: operations/software.md
-      - Kubernetes on raftkv: operations/kube-apiserver.md
-  - Reference for training:
-      - Options of a job: reference/job-options.md
-      - Rules of jobs: reference/job-rules.md
-      - Runs of a job: reference/runs.md
-      - Diagnosis: reference/diagnosis.md
-      - Resuming: reference/resuming.md
-      - The restored state: reference/restored-state.md
-      - Checkpoints: reference/checkpoints.md
-      - Resizing: reference/resizing.md
-      - Rules for Lightning: reference/lightning-rules.md
-      - Rules for survivors: reference/survivor-rules.md
-      - Rules for GPUs: reference/gpu-rules.md
-      - Embedded members: reference/embedded-members.md
-      - Rehearsals: reference/rehearsals.md
-      - The API of jobs: reference/job-api.md
-      - Rules for JAX: reference/jax-rules.md
-      - Rules of the lighthouse: reference/lighthouse.md
-      - Benchmarks of training: reference/training-benchmarks.md
-  - Reference for applications:
-      - Holds and leases: reference/holds.md
-      - Rules of the Python client: reference/client-rules.md
-      - Rules of the recipes: reference/recipe-rules.md
-      - Rules of the command line: reference/cli-rules.md
-      - "HTTP: JSON, health and metrics": reference/gateway.md
-      - Upgrading from 0.3: reference/undeclared-work.md
+      - Set up a production cluster: operations/production.md
+      - Deploy a cluster with systemd or Docker: operations/deployment.md
+      - Deploy on Kubernetes with Helm: operations/helm.md
+      - Multi-region and multi-zone high availability: operations/multi-region.md
+      - TLS, mutual TLS and certificate rotation: operations/security.md
+      - Authentication, users and roles (RBAC): operations/users.md
+      - "Multi-tenancy: share a cluster between teams": operations/teams.md
+      - Per-tenant quotas and rate limits: operations/quotas.md
+      - Monitoring with Prometheus and Grafana: operations/monitoring.md
+      - Snapshot backup and restore: operations/backups.md
+      - Compaction, defrag and database size: operations/compaction.md
+      - Rolling upgrade without downtime: operations/upgrades.md
+      - "Cluster membership: add and remove members": operations/members.md
+      - Chaos-test your own cluster (game day): operations/game-days.md
+  - Repair a cluster:
+      - Runbooks for outages and maintenance: operations/runbooks.md
+      - Troubleshooting cluster and client errors: operations/troubleshooting.md
+      - Replace a failed member: operations/replace-member.md
+      - Disaster recovery after quorum loss: operations/quorum-loss.md
+      - Recover from data corruption or lost files: operations/damaged-data.md
+      - Diagnose slow requests and high latency: operations/slow-requests.md
+  - Replace etcd:
+      - Migrate from etcd to raftkv: operations/replacing-etcd.md
+      - Run Dynamo, Mooncake and other etcd software: operations/software.md
+      - Use raftkv as external etcd for Kubernetes: operations/kube-apiserver.md
+  - Training reference:
+      - Job options (--rdzv-conf): reference/job-options.md
+      - Job lifecycle, restarts and timeouts: reference/job-rules.md
+      - Reruns and reusing a rendezvous id: reference/runs.md
+      - Root cause analysis of failures and hangs: reference/diagnosis.md
+      - Resuming training from a checkpoint: reference/resuming.md
+      - Checkpoint state and reproducibility: reference/restored-state.md
+      - Checkpoint saving and recovery: reference/checkpoints.md
+      - "Elastic training: changing the world size": reference/resizing.md
+      - PyTorch Lightning resume behaviour: reference/lightning-rules.md
+      - State transfer from surviving workers: reference/survivor-rules.md
+      - GPU memory use and NCCL failure handling: reference/gpu-rules.md
+      - Embedded member lifecycle and recovery: reference/embedded-members.md
+      - Rehearsal checks and sandbox: reference/rehearsals.md
+      - Training job API and TCPStore: reference/job-api.md
+      - JAX configuration and failure handling: reference/jax-rules.md
+      - torchft lighthouse reference: reference/lighthouse.md
+      - "Training benchmarks: goodput and scalability": reference/training-benchmarks.md
+  - Application reference:
+      - Distributed lock, election and lease semantics: reference/holds.md
+      - Python client timeouts, retries and failover: reference/client-rules.md
+      - Queue, service discovery and cache semantics: reference/recipe-rules.md
+      - CLI behaviour and exit codes: reference/cli-rules.md
+      - HTTP JSON API and health endpoints: reference/gateway.md
+      - Lock hand-over without working(): reference/undeclared-work.md
       - Commands: reference/cli.md
       - Python API: reference/python.md
       - gRPC services: reference/services.md
-  - Reference for clusters:
-      - Guarantees and limits: reference/guarantees-and-limits.md
-      - Configuration: reference/configuration.md
-      - Members and their data: reference/member-rules.md
-      - Permissions, tokens and quotas: reference/permissions.md
-      - Metrics and live views: reference/metrics.md
-      - Differences from etcd: reference/etcd-differences.md
-      - Benchmarks of the store: reference/benchmarks.md
+  - Cluster reference:
+      - Consistency guarantees and limits: reference/guarantees-and-limits.md
+      - Server flags and environment variables: reference/configuration.md
+      - Cluster bootstrap, membership and data: reference/member-rules.md
+      - RBAC permissions, auth tokens and quotas: reference/permissions.md
+      - Prometheus metrics and dashboard: reference/metrics.md
+      - etcd compatibility and differences: reference/etcd-differences.md
+      - "Store benchmarks: throughput and latency": reference/benchmarks.md
   - Internals:
-      - Chaos tests: internals/chaos.md
-      - Check a history: internals/histories.md
-      - Formats of histories: reference/history-formats.md
-      - Simulator: internals/simulator.md
-      - Find out why a seed failed: internals/failed-seeds.md
+      - Chaos testing and fault injection: internals/chaos.md
+      - Check a Jepsen history for linearizability: internals/histories.md
+      - Jepsen history formats: reference/history-formats.md
+      - Deterministic simulation testing: internals/simulator.md
+      - Debug a failed simulator seed: internals/failed-seeds.md
       - Architecture: architecture.md
-      - Consensus and replication: internals/consensus.md
-      - Storage engine: internals/storage.md
-      - State machine: internals/state-machine.md
-      - Server transport: internals/transport.md
-      - Training layer: internals/training.md
+      - Raft consensus and log replication: internals/consensus.md
+      - "Storage engine: RocksDB, WAL and snapshots": internals/storage.md
+      - "State machine: MVCC, leases and watches": internals/state-machine.md
+      - "Server transport: gRPC and HTTP/2": internals/transport.md
+      - Training layer design: internals/training.md
       - Client and CLI design: internals/client-design.md
-      - Compiled build: internals/compiled-build.md
+      - Compiled build with mypyc: internals/compiled-build.md
       - Test layers: internals/test-layers.md
       - Changelog: changelog.md
