@@ -21,7 +21,9 @@ theme:
       primary: blue grey
       toggle: {icon: material/weather-sunny, name: Light}
 plugins:
-  - search
+  - search:
+      # Search terms match as prefixes, so the "to" of a question would find every "torchrun".
+      separator: '[\s\-/?!,]+|\.(?!\S)|\b(?:[Aa]|an|and|be|by|can|do|for|from|[Hh]ow|I|if|in|[Ii]s|it|of|on|that|the|there|to|with)\b'
   - mkdocstrings:
       handlers:
         python:
