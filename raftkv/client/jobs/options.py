@@ -118,7 +118,7 @@ class Option(NamedTuple):
 
 # fmt: off
 JOB_OPTIONS: Mapping[str, Option] = {
-    "node_multiple": Option(NUMBER, "the node count must be a multiple of this", unset="1"),
+    "node_multiple": Option(NUMBER, "a world's node count is a multiple of this", unset="1"),
     "last_call_timeout": Option(MILLISECONDS, "how long a round with `min_nodes` waits for more", "30s"),
     "gather_timeout": Option(MILLISECONDS, "a longer rendezvous fails the job", unset="no limit"),
     "grow_interval": Option(MILLISECONDS, "how long a world runs before admitting new nodes"),
