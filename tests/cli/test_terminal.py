@@ -133,7 +133,7 @@ def test_doctor_keeps_words_whole_and_gives_advice_once():
     lines = [doctor.click.unstyle(line) for line in doctor.wrapped(findings, 40)]
     assert max(map(len, lines)) <= 40
     assert " ".join(lines).split() == (
-        f"WARNING slow-disk: a, b: {findings[0].problem} WARNING slow-disk: c: {findings[2].problem} {findings[0].advice}".split()
+        f"WARNING slow-disk: a, b: {findings[0].text} WARNING slow-disk: c: {findings[2].text} {findings[0].advice}".split()
     )
 
 
