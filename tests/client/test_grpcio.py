@@ -68,7 +68,7 @@ def test_every_call_of_a_blocking_client_passes_the_interceptors(endpoint, prefi
 
 @at_raftkv
 async def test_a_cluster_that_only_a_proxy_reaches(endpoint, prefix):
-    requests = []
+    requests, tunnels = [], []
 
     async def copy(reader, writer):
         with closing(writer), suppress(ConnectionError):
@@ -83,11 +83,13 @@ async def test_a_cluster_that_only_a_proxy_reaches(endpoint, prefix):
 
     async with (
         asyncio.TaskGroup() as tasks,
-        await asyncio.start_server(lambda *pair: tasks.create_task(tunnel(*pair)), "127.0.0.1", 0) as proxy,
+        await asyncio.start_server(lambda *pair: tunnels.append(tasks.create_task(tunnel(*pair))), "127.0.0.1", 0) as proxy,
     ):
         transport = GrpcioOptions(options={"grpc.http_proxy": f"http://127.0.0.1:{proxy.sockets[0].getsockname()[1]}"})
         async with Client("cluster.invalid:2379", transport=transport, timeout=20) as client, client.lock(prefix):
             await client.put(prefix, "v")
+        for task in tunnels:  # the socket of a closed grpcio channel may stay open
+            task.cancel()
     assert requests[0] == [b"CONNECT", b"cluster.invalid:2379"]
 
 
