@@ -35,7 +35,7 @@ FILES_KEPT = 3
 class Training:
     """The state of the training."""
 
-    def __init__(self, registry: BlockingWorker, folder: Path, device: torch.device) -> None:
+    def __init__(self, registry: BlockingWorker, folder: Path, device: torch.device | str = "cpu") -> None:
         self._registry = registry
         self._folder = folder
         self.device = device
@@ -113,7 +113,7 @@ def join_workers() -> torch.device:
     return device
 
 
-def batch(step: int, device: torch.device) -> tuple[torch.Tensor, torch.Tensor]:
+def batch(step: int, device: torch.device | str = "cpu") -> tuple[torch.Tensor, torch.Tensor]:
     """Depends on the step only, so an interrupted job gets the same result as an undisturbed one."""
     generator = torch.Generator().manual_seed(step)
     inputs = torch.randn(BATCH, 8, generator=generator, dtype=torch.float64).to(device)
