@@ -19,6 +19,7 @@ OPTIONAL = {
     "raftkv.torch": {"torch"},
     "raftkv_chaos.rehearse.worker": {"torch"},
     "raftkv.testing.fixtures": {"pytest"},
+    "raftkv.testing.stray_calls": {"pytest"},
     "raftkv.tracing.otlp": {"opentelemetry"},
     "raftkv.client.transport.spans": {"opentelemetry"},
 }

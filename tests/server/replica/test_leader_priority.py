@@ -127,6 +127,7 @@ def test_a_suspension_survives_restarts_and_ends_in_time():
     simulate(scenario)
 
 
+@pytest.mark.interpreted
 def test_a_resignation_over_a_stalled_disk_suspends_transfers():
     async def scenario(cluster):
         other, preferred, _ = await members(cluster, 1)
