@@ -78,7 +78,7 @@ def client(*, user: str, folder: Path, valid_for: float) -> None:
 def renew(*, names: tuple[str, ...], folder: Path, valid_for: float | None) -> None:
     """Renew certificates, with the same keys and hosts.
 
-    Then copy them to their machines; members need no restart. Certificates stay valid when their authority is renewed.
+    Then copy them to their machines; members need no restart. Certificates stay valid when their CA is renewed.
     """
     failures: dict[str, None] = {}
     for name in sorted(names, key=lambda name: name != "ca"):  # the authority limits the validity of the others

@@ -34,7 +34,7 @@ TIMEOUT_HELP = "Maximum wait for another holder, then exit code 75; 0s: do not w
 STATUS_HELP = "Only print the holder and the waiting clients in order, with host, process and since when."
 GRACE_HELP = (
     "Time between SIGTERM and SIGKILL when the hold ends, and for processes that a stopped program leaves behind. "
-    "If a holder with a program is partitioned, the next one waits for --ttl, this time, and a second."
+    "If a holder that runs a program is partitioned, the next one waits for --ttl plus --grace plus 1s."
 )
 HEALTH_FAILURES = 3
 
