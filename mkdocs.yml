@@ -106,7 +106,7 @@ nav:
       - Snapshot backup and restore: operations/backups.md
       - Compaction, defrag and database size: operations/compaction.md
       - Rolling upgrade without downtime: operations/upgrades.md
-      - "Cluster membership: add and remove members": operations/members.md
+      - Adding and removing cluster members: operations/members.md
       - Chaos-test your own cluster (game day): operations/game-days.md
   - Repair a cluster:
       - Runbooks for outages and maintenance: operations/runbooks.md
