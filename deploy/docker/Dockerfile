@@ -1,5 +1,5 @@
 # docker build -f deploy/docker/Dockerfile -t raftkv .
-# The server is compiled, which takes about two minutes on two cores. Interpreted: --build-arg RAFTKV_NATIVE=0
+# The server is compiled, which takes two to five minutes. Interpreted: --build-arg RAFTKV_NATIVE=0
 FROM python:3.11-slim AS build
 ARG RAFTKV_NATIVE=1
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev

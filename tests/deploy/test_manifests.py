@@ -104,6 +104,7 @@ def test_compose_starts_three_members() -> None:
         config = settings_of(service["command"][1:], **variables)
         assert config.name == name == service["hostname"]
         assert service["volumes"] == [f"{name}:{config.data_dir}"]
+        assert [port.rsplit(":", 2)[0] for port in service["ports"]] == ["${PUBLISH_ADDRESS:-}"]
     assert set(composed["volumes"]) == set(composed["services"])
 
 

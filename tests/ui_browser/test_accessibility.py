@@ -22,7 +22,7 @@ def test_every_view_keeps_the_rules(open_page: OpenPage, furnished: RaftkvCluste
 
 def test_the_page_can_be_used_with_the_keyboard_alone(open_page: OpenPage, furnished: RaftkvCluster) -> None:
     page = open_page(furnished.endpoints[0])
-    expect(page.locator(".view")).to_contain_text("Sync p99")
+    expect(page.locator(".view")).to_contain_text("fsync p99")
     keyboard = page.keyboard
     keyboard.press("Tab")
     assert focused(page) == "Skip to the content"

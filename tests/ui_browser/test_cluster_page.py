@@ -40,7 +40,7 @@ def test_charts_show_what_happened_before_the_page_was_opened(open_page, start_c
     Gateway(busy.endpoint).post_all("/v3/kv/put", [{"key": "aw=="}] * 500)
     leader.kill()
     page = open_page(viewed.endpoint, width=1280)
-    for title, text in (("Leader changes", r"[1-9] change"), ("Requests a second", r"peak \d\d"), ("Latency p99", r"\d ms")):
+    for title, text in (("Leader changes", r"[1-9] change"), ("Requests per second", r"peak \d\d"), ("Latency p99", r"\d ms")):
         expect(page.get_by_role("region", name=title).locator(".note")).to_contain_text(re.compile(text), timeout=20_000)
     expect(page.get_by_role("link", name="Quorums")).to_be_hidden()
     page.screenshot(path=PICTURES / "charts.png", full_page=True)

@@ -14,7 +14,7 @@ from tests.ui_browser.conftest import PICTURES, OpenPage
 from tests.ui_browser.gateway import Gateway, for_url
 
 VIEWS = {
-    "cluster": "Sync p99",
+    "cluster": "fsync p99",
     "keys": "greeting",
     f"keys?key={for_url('greeting')}": "Changed at revision",
     f"keys?key={for_url('app/secret')}": "48 B",

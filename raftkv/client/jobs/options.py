@@ -122,11 +122,11 @@ JOB_OPTIONS: Mapping[str, Option] = {
     "last_call_timeout": Option(MILLISECONDS, "how long a round with `min_nodes` waits for more", "30s"),
     "gather_timeout": Option(MILLISECONDS, "a longer rendezvous fails the job", unset="no limit"),
     "grow_interval": Option(MILLISECONDS, "how long a world runs before admitting new nodes"),
-    "stop_timeout": Option(MILLISECONDS, "how long a planned stop waits after its first node; unrelated to the `stop_timeout` of locks", unset="10 minutes"),
+    "stop_timeout": Option(MILLISECONDS, "how long a planned stop waits for the remaining nodes once one has stopped; unrelated to the `stop_timeout` of locks", unset="10 minutes"),
     "max_restarts": Option(NUMBER, "the job fails when more rounds than this have failed", unset="no limit"),
     "max_rounds_without_progress": Option(NUMBER, "the job fails after this many consecutive failed rounds without a higher step", unset="no limit"),
     "max_node_failures": Option(NUMBER, "failures after which a node is excluded", unset="no limit"),
-    "cool_down": Option(MILLISECONDS, "how long such a node is excluded", unset="until it is readmitted"),
+    "cool_down": Option(MILLISECONDS, "how long a node that reached `max_node_failures` is excluded", unset="until it is readmitted"),
     "rank_order": Option(_choice("stable", "natural", "topology"), "the order of [ranks](job-api.md#ranks)", "stable"),
     "keep_checkpoints": Option(_number(1000), "complete checkpoints that the job remembers; at most 1,000", unset="100"),
     "common_shards": Option(FLAG, "equal shards of a [checkpoint](job-api.md#checkpoints) share one key; set it for thousands of workers", "false"),
@@ -188,7 +188,7 @@ EMBED_OPTIONS: Mapping[str, Option] = {
     "embed_peer_port": Option(_number(65535), "the members' peer port", unset="the client port plus 1"),
     "embed_checkpoint_list": Option(TEXT, "a shared file that carries the checkpoint list to the next run"),
     "embed_checkpoint_list_interval": Option(SECONDS, "time between updates of that file", "1s"),
-    "embed_start_timeout": Option(SECONDS, "how long a node waits for the members", unset="as long as for a round"),
+    "embed_start_timeout": Option(SECONDS, "how long a node waits for the embedded members to start", unset="`join_timeout`"),
 }
 # fmt: on
 

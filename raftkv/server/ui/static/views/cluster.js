@@ -44,8 +44,8 @@ function figures(snapshot) {
     ["Members", [`${responding}`, h("span", { class: "small" }, ` of ${snapshot.members.length} respond`)]],
     ["Term", count(snapshot.term)],
     ["Revision", count(snapshot.revision)],
-    ["Entries a second", rate(one.now?.writes_per_s)],
-    ["Reads a second", rate(reads)],
+    ["Entries/s", rate(one.now?.writes_per_s)],
+    ["Reads/s", rate(reads)],
     ["Keys", count(one.keys)],
     ["Leases", count(one.leases)],
     ["Jobs", count(one.jobs)],
@@ -68,7 +68,7 @@ function charts({ step_s: step, requests_per_s: requests, p99_ms: latencies, lea
     return card(title, { note: h("span", { class: "note" }, known.length ? summary(top, known) : "no values yet") }, h("div", { class: "card-body" }, h("div", {}, barChart(values, top), axis)));
   }
   return [
-    chart("Requests a second", requests, (top) => `peak ${rate(top)}`),
+    chart("Requests per second", requests, (top) => `peak ${rate(top)}`),
     chart("Latency p99", latencies, (top) => (top <= 5 ? "below 5 ms" : `peak ${milliseconds(top)}`)), // the first bucket ends at 5 ms
     chart("Leader changes", changes, (_, known) => plural(known.reduce((sum, one) => sum + one), "change")),
   ];
@@ -97,8 +97,8 @@ export const cluster = {
         { title: "Term", kind: "number", cell: (one) => known(one, count(one.term)) },
         { title: "Applied", kind: "number", hint: "Index of the last log entry that the member has applied", cell: (one) => known(one, count(one.applied)) },
         { title: "Lag", kind: "number", hint: "Committed entries that the member has not applied", cell: (one) => count(lag(one, snapshot)) },
-        { title: "Sync median", kind: "number", hint: "Duration of synced writes in the last ten seconds, or since its start if there were none", cell: (one) => milliseconds(one.responds ? one.now.sync_p50_ms : null) },
-        { title: "Sync p99", kind: "number", hint: "p99 fsync latency. The line shows the values since this page was opened", sign: () => null, cell: (one) => [line(one).element, milliseconds(one.responds ? one.now.sync_p99_ms : null)] },
+        { title: "fsync p50", kind: "number", hint: "Median fsync latency in the last ten seconds, or since the member started if it has not written in that time", cell: (one) => milliseconds(one.responds ? one.now.sync_p50_ms : null) },
+        { title: "fsync p99", kind: "number", hint: "p99 fsync latency. The line shows the values since this page was opened", sign: () => null, cell: (one) => [line(one).element, milliseconds(one.responds ? one.now.sync_p99_ms : null)] },
         { title: "Loop p99", kind: "number", hint: "p99 event loop lag", cell: (one) => milliseconds(one.responds ? one.now.lag_p99_ms : null) },
         { title: "Watches", kind: "number", cell: (one) => known(one, count(one.watches)) },
         { title: "On disk", kind: "number", cell: (one) => known(one, size(one.size)) },
