@@ -97,7 +97,7 @@ nav:
       - Set up a production cluster: operations/production.md
       - Deploy a cluster with systemd or Docker: operations/deployment.md
       - Deploy on Kubernetes with Helm: operations/helm.md
-      - Multi-region and multi-zone high availability: operations/multi-region.md
+      - Run a cluster across zones or regions: operations/multi-region.md
       - TLS, mutual TLS and certificate rotation: operations/security.md
       - Authentication, users and roles (RBAC): operations/users.md
       - "Multi-tenancy: share a cluster between teams": operations/teams.md

@@ -96,6 +96,9 @@ def tables(runs: Sequence[Run]) -> str:
         if skipped := sum(run.skipped_faults for run in own):
             notes += ["", f"{TARGETS[target]}: {skipped} of the faults were left out, because the job had not recovered."]
     setting = f"{runs[0].setting} Each figure is the median of the runs, except for the range and the most steps."
+    if len(runs) == len(by_target):
+        setting = f"{runs[0].setting} One run of each row."
+        by_fault = [[name, percent, *rest] for name, percent, _range, _runs, *rest in by_fault]
     return "\n".join([setting, "", *_table(by_fault), "", *_table(by_part), *notes])
 
 

@@ -29,7 +29,7 @@ bench-torch: native $(TORCH_VENV)/.done  # kills and rendezvous beside c10d and 
 	$(TORCH_BENCH) benchmarks.stores
 	$(TORCH_BENCH) benchmarks.rendezvous
 	$(TORCH_BENCH) benchmarks.launches
-	$(TORCH_BENCH) benchmarks.goodput --faults 3 --times 3
+	$(TORCH_BENCH) benchmarks.goodput --faults 12
 
 MUTANT_JOBS ?= 4
 mutants: $(VENV)/.dev  # every planted bug of the catalogue, and what found it (an hour on 4 cores): build/mutants.md

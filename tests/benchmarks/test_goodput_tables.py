@@ -18,3 +18,9 @@ def test_table_has_the_median_and_the_range_of_all_runs_in_the_file(tmp_path):
     assert lines[4].startswith("| keep c10d | 80.0 % | 80.0 to 80.0 | 1 | 20.0 | 100 % |")
     assert lines[5].startswith("| change the backend, add `preload` | 93.0 % | 86.0 to 94.0 | 3 | 7.0 | 35 % |")
     assert lines[-1] == "| change the backend, add `preload` | 3.0 | 1.0 | 0.0 | 1.0 | 1.0 | 1.0 |"
+
+
+def test_single_runs_have_no_range():
+    lines = tables([run("option", 6), run("c10d", 20)]).splitlines()
+    assert lines[2].startswith("| what the user must do | of the undisturbed steps | seconds lost |")
+    assert lines[4].startswith("| keep c10d | 80.0 % | 20.0 | 100 % |")
