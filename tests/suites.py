@@ -41,7 +41,7 @@ MARKED_FOLDERS = {
     "kubernetes": "kubernetes",
     "software": "software",
     "installed": "installed",
-    "slow": "applications benchmarks chaos deploy docs etcd_clients examples mutants packaging sim surface"
+    "slow": "applications benchmarks chaos deploy docs etcd_clients examples mutants packaging preloaded sim surface"
     " client/daily client/in_programs conformance jepsen server/node",
     "builtin_transport": "client/daily client/in_programs",
 }

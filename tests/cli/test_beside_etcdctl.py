@@ -18,6 +18,8 @@ from raftkv_chaos.rigs.etcd import ETCDCTL, EtcdCluster
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from raftkv_cli.main import run
 
+pytestmark = pytest.mark.slow
+
 FORMATS = ("simple", "json", "fields")
 MASKS = (
     (re.compile(rb'("(?:revision|mod_revision|version)":)\d+'), rb"\1N"),
@@ -98,7 +100,6 @@ def pair(shared_etcd: ServerCluster, capfdbinary: pytest.CaptureFixture[bytes], 
 
 
 @pytest.mark.sampled(2)
-@pytest.mark.slow
 @pytest.mark.parametrize("write_out", FORMATS)
 @pytest.mark.parametrize("hex_option", [(), ("--hex",)], ids=["", "hex"])
 def test_put_get_and_del(pair: Pair, write_out: str, hex_option: tuple[str, ...]) -> None:
@@ -266,7 +267,6 @@ def test_count_in_simple_format_and_max_staleness_work(pair: Pair) -> None:
     assert pair.raftkv("txn", stdin=b'lease("k") = "0"\nver("k") != "0"\n\n\n\n').output == b"SUCCESS\n"
 
 
-@pytest.mark.slow
 def test_an_alarm_is_listed_cleared_and_makes_the_endpoint_unhealthy(
     tmp_path: Path, capfdbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:

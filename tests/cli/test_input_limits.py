@@ -10,6 +10,8 @@ from raftkv.testing.ports import Ports
 from raftkv_cli.options.config_file import read_config_file
 from tests.harness.preloaded import ForkedCommand
 
+pytestmark = pytest.mark.slow
+
 DEEP = "nested deeper than the limit of 32 levels"
 LAUGHS = "a0: &a0 [lol]\n" + "".join(f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 9)}]\n" for n in range(1, 12))
 CHAIN = "a0: &a0 [x]\n" + "".join(f"a{n}: &a{n} [*a{n - 1}]\n" for n in range(1, 100))

@@ -22,6 +22,8 @@ from tests.conftest import StartCluster
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 
+pytestmark = pytest.mark.slow
+
 PAGE = """
 # HELP etcd_server_leader_changes_seen_total Leaders seen.
 # TYPE etcd_server_leader_changes_seen_total counter
@@ -156,7 +158,6 @@ def test_membership_changes_are_printed() -> None:
     assert sorted(differences(before, after)) == ["n1 does not respond", "n2 leads in term 2", "n3 removed", "n4 added, learns"]
 
 
-@pytest.mark.slow
 def test_top_prints_an_overview_without_a_terminal(start_cluster: StartCluster) -> None:
     cluster = start_cluster(RaftkvCluster, size=3)
     cluster.nodes[0].caller.ask(rpc.PutRequest(key=b"k"))
@@ -169,7 +170,6 @@ def test_top_prints_an_overview_without_a_terminal(start_cluster: StartCluster) 
     assert b"\x1b" not in shown
 
 
-@pytest.mark.slow
 def test_member_watch_reports_a_member_that_stops_responding(start_cluster: StartCluster) -> None:
     cluster = start_cluster(RaftkvCluster, size=3)
     follower = next(node for node in cluster.nodes if node is not cluster.leader())

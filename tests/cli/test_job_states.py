@@ -20,6 +20,8 @@ from tests.cli.test_jobs import raftkv
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 
+pytestmark = pytest.mark.slow
+
 ONE = pb.JobSettings(min_nodes=1, max_nodes=1)
 
 
@@ -110,7 +112,6 @@ def test_help_truncates_no_summary(group):
     assert "..." not in commands
 
 
-@pytest.mark.slow
 def test_wait_outlasts_a_change_of_leader(start_cluster):
     cluster = start_cluster(RaftkvCluster, size=3)
     leader = cluster.leader()

@@ -22,6 +22,8 @@ from tests.embed.leftovers import until
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 
+pytestmark = pytest.mark.slow
+
 SETTINGS = JobSettings(min_nodes=2, max_nodes=2, last_call_ms=100)
 STYLES = OutputStyle(width=200), OutputStyle()
 Pair = tuple[BlockingParticipant, BlockingParticipant]
@@ -254,7 +256,6 @@ def test_checks_without_a_job_need_no_cluster() -> None:
         assert run_raftkv(*command, "network").returncode == 1
 
 
-@pytest.mark.slow
 def test_barrier_wait_prints_the_missing_nodes(cluster: ServerCluster, pair: Pair) -> None:
     with CommandLine(RAFTKV, cluster.endpoints, "barrier", "wait", "mnist", "data", "--node", "a", one_output=True) as waiting:
         waiting.read_until(b"data: waiting for b\n")

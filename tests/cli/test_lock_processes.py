@@ -13,6 +13,8 @@ from raftkv.client import BlockingClient
 from tests.cli.interactive_process import RAFTKV, CommandLine
 from tests.harness.raftkv import RaftkvCluster
 
+pytestmark = pytest.mark.slow
+
 CLEANS_UP = "trap 'sleep 0.6; touch {done}; exit' TERM; echo pid=$$ begun; while :; do sleep 0.1; done"
 IGNORES = "trap '' TERM; echo pid=$$ begun; exec sleep 100"
 
@@ -48,7 +50,6 @@ def test_next_holder_starts_after_a_child_has_cleaned_up(client, tmp_path, comma
             assert not exists(child)
 
 
-@pytest.mark.slow
 def test_lock_of_a_killed_command_outlasts_its_disconnect_grace_until_the_processes_are_killed(client, tmp_path):
     options = ("--disconnect-grace", "2s", "--grace", "3s", *behind_a_shell(tmp_path, IGNORES))
     with CommandLine(RAFTKV, client.endpoints, "lock", tmp_path.name, *options) as holder:
@@ -95,7 +96,6 @@ def test_program_that_exits_by_itself_holds_for_its_background_job_but_not_for_a
         assert holder.end()[0] == 3
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("stop", ["Ctrl-C", "SIGTERM"])
 def test_child_is_waited_for_at_a_terminal(client, tmp_path, stop):
     terminal, device = pty.openpty()

@@ -5,7 +5,7 @@ import pytest
 from tests.client.programs import run
 from tests.client.targets import at_raftkv
 
-pytestmark = at_raftkv
+pytestmark = [pytest.mark.slow, at_raftkv]
 
 
 @pytest.mark.parametrize("leave", ["client.close()", "held.__exit__(None, None, None)", "lease.__exit__(None, None, None)"])
@@ -99,7 +99,6 @@ def test_the_first_call_does_not_log_in_the_thread_that_signal_handlers_interrup
     assert output == "{'raftkv-client'}\n"
 
 
-@pytest.mark.slow
 def test_the_garbage_collector_may_close_clients_on_any_thread(endpoint: str) -> None:
     run(f"""
         import gc

@@ -8,7 +8,7 @@ import pytest
 from tests.client.programs import run
 from tests.client.targets import at_raftkv
 
-pytestmark = [pytest.mark.builtin_transport, at_raftkv]
+pytestmark = [pytest.mark.slow, pytest.mark.builtin_transport, at_raftkv]
 
 
 def test_blocking_client_works_on_both_sides_of_a_fork(endpoint: str, prefix: str) -> None:
@@ -200,7 +200,6 @@ def test_fork_in_the_middle_of_calls_of_another_thread(endpoint: str, prefix: st
     """)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "use"),
     [

@@ -14,7 +14,7 @@ from tests.client.programs import run
 from tests.client.targets import at_raftkv
 from tests.harness.namespaces import AS_PROCESS_1, needs_namespaces, terminated
 
-pytestmark = at_raftkv
+pytestmark = [pytest.mark.slow, at_raftkv]
 
 SCHEDULER = """
     import asyncio, os, sys

@@ -18,7 +18,7 @@ from raftkv.client.transport.resolver import servers_of
 from tests.harness.named_cluster import NAME, NamedCluster
 from tests.harness.namespaces import needs_namespaces
 
-pytestmark = needs_namespaces
+pytestmark = [pytest.mark.slow, needs_namespaces]
 
 CONSOLE = """
     import logging, sys
@@ -99,7 +99,6 @@ def line_with(lines, text):
     return next(line for line in lines if text in line)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["builtin", pytest.param("grpcio", marks=pytest.mark.slow)])
 def test_calls_and_a_leader_leave_a_stopped_member_for_addresses_that_the_name_has_by_then(named, transport):
     node, address, others = follower(named)
@@ -117,7 +116,6 @@ def test_calls_and_a_leader_leave_a_stopped_member_for_addresses_that_the_name_h
         assert evaluate("client.connection.endpoint") == f"{NAME}:{named.port}"
 
 
-@pytest.mark.slow
 def test_clients_spread_over_the_addresses_and_verify_the_name(named):
     with console(named, "builtin") as (evaluate, _):
         assert evaluate("len({member(client) for client in clients(12) for _ in range(2)})") == "3"
@@ -147,7 +145,6 @@ def test_a_client_logs_why_it_cannot_connect_and_uses_the_renewed_certificate(na
         assert evaluate("member(client) > 0") == "True"
 
 
-@pytest.mark.slow
 def test_watch_prints_why_it_cannot_connect_and_continues_after_the_renewal(named):
     node, address, _ = follower(named)
     named.name_has(address)

@@ -12,6 +12,8 @@ from raftkv.testing.processes import Process, ProcessEndedError
 from raftkv_chaos.rigs.server_cluster import NotReadyError, ServerCluster
 from tests.harness.preloaded import ForkedCommand
 
+pytestmark = pytest.mark.slow
+
 WAIT_FOR_INPUT = "import signal; print('up', flush=True); signal.pause()"
 
 
@@ -56,7 +58,6 @@ def test_terminate_returns_the_exit_status(tmp_path: Path) -> None:
     assert process.terminate() == -15
 
 
-@pytest.mark.slow
 def test_cluster_whose_program_fails_shows_its_log(tmp_path: Path) -> None:
     class Broken(ServerCluster):
         target = "broken"

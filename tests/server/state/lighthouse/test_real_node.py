@@ -22,6 +22,8 @@ from tests.harness.lighthouse import ask
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 
+pytestmark = pytest.mark.slow
+
 HEARTBEAT = "/torchft.LighthouseService/Heartbeat"
 
 
