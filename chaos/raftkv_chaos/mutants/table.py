@@ -23,10 +23,10 @@ HEAD = """\
 `make mutants` writes this page, and `build/mutants.md` with the check and the seed that found each [planted bug](simulator.md#planted-bugs)."""
 FOOT = """\
 A bug counts for the first check that found it, although other checks may find it, too. The *simulator* runs its general workloads, and
-knows nothing of the bug. The *rigs* run Raft cores through random elections and messages that are too rare in whole clusters. The *tests*
-are those of the test suite, and the record names the one that failed.
+knows nothing of the bug. The *rigs* run the Raft module alone through random elections and messages that are too rare in whole clusters. The *tests*
+are those of the test suite, and `build/mutants.md` names the one that failed.
 
-The counts are those of the record, which has the latest search for each bug. A seed may draw another run after the code has changed, so only
+The counts come from the latest search for each bug. A seed may draw another run after the code has changed, so only
 a new campaign shows that a bug is still found. The last whole campaign ran on version 0.6.
 """
 LINE_LENGTH = 140
