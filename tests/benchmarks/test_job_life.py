@@ -1,11 +1,14 @@
 """`benchmarks.job_life` with a tiny job."""
 
+import pytest
+
 from benchmarks import overviews
 from benchmarks.job_life import CHECKPOINT, FAILURE, HEARTBEAT, STANDSTILL, STOP, Cost, Result, measure, sizes_table
 from benchmarks.job_nodes import Plan
 from benchmarks.large_group import group_rows, measure_group
 
 
+@pytest.mark.exhaustive
 def test_each_phase_has_its_outcome_and_is_counted() -> None:
     result = measure(Plan(nodes=5, workers=2))
     assert result.elections >= 1

@@ -174,6 +174,7 @@ async def outlast(use, refusal, scope):
         assert not [key for key, each in cluster.keys().items() if each.lease not in {0, OTHER_LEASE}], "it blocks others"
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("use", SUBJECTS, ids=[f"{number}-{use.__name__}" for number, use in enumerate(SUBJECTS)])
 def test_it_is_right_again_or_has_raised_an_error(use):
@@ -194,6 +195,7 @@ CROWDS = {
 }
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("crowd", CROWDS)
 @pytest.mark.parametrize("scope", ["watches", "the stream of watches", "calls and watches"])

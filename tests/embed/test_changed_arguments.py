@@ -76,7 +76,7 @@ def test_retired_copy_is_removed_and_may_return_with_its_folder(copies):
     copies.wait_for_members("abcd")
 
 
-@pytest.mark.sampled(4)
+@pytest.mark.exhaustive
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("listed", "arguments", "reason"), [("abc", {"secret": SECRET}, "another secret"), ("a", {}, "no quorum without")]
@@ -97,6 +97,7 @@ def test_arguments_that_allow_no_quorum_raise_with_a_remedy_that_keeps_the_data(
     copies.wait_for_members(listed)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.slow
 def test_first_start_needs_only_a_majority_unless_that_is_turned_off(copies):
     copies.start("ab", "abc", form_with_majority=False)

@@ -72,6 +72,7 @@ def job(tmp_path):
         yield Job(tmp_path, ports, stack)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.slow
 def test_list_of_checkpoints_reaches_other_members_behind_a_secret(job):
     options = {"embed_checkpoint_list": job.folder / "list.json", "embed_secret": "sixteen letters!"}
@@ -92,6 +93,7 @@ def test_only_record_of_an_unfinished_job_is_kept_with_a_warning_until_it_succee
     assert "new members" in messages
 
 
+@pytest.mark.exhaustive
 @pytest.mark.slow
 def test_node_that_was_excluded_takes_part_in_the_next_run_on_kept_data(job):
     node = job.start("a", 1)
@@ -132,6 +134,7 @@ def test_node_starts_no_workers_after_the_members_have_lost_its_run(job):
     assert "no longer know this node's run" in send("join", old)[0]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.slow
 def test_members_use_the_files_of_raftkv_cert(job, monkeypatch):
     monkeypatch.chdir(job.folder)
@@ -153,6 +156,7 @@ def test_majority_without_data_forms_no_cluster_beside_a_member_with_data(job):
     assert (survivor / "data").exists()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.slow
 def test_member_with_the_data_of_an_earlier_run_starts_anew(job):
     job.move(3)
@@ -170,6 +174,7 @@ def test_member_with_the_data_of_an_earlier_run_starts_anew(job):
             assert client.rendezvous("job").latest().step == 13
 
 
+@pytest.mark.exhaustive
 @pytest.mark.slow
 def test_start_that_was_given_up_frees_its_ports(job):
     job.move(3)

@@ -64,6 +64,7 @@ def test_mypy_finds_no_error_where_it_is_strict(programs: list[str]) -> None:
     check("mypy", "--strict", *programs)
 
 
+@pytest.mark.exhaustive
 def test_basedpyright_finds_no_error(programs: list[str], tmp_path: Path) -> None:
     project, stubs = tmp_path / "standard.json", tmp_path / "stubs"
     stubs.mkdir()

@@ -146,6 +146,7 @@ def test_training_continues_exactly(endpoints, tmp_path, program, habit, faults)
     assert not any("raftkv: WARNING" in world.output for world in worlds)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("program", [with_transformers, with_lightning])
 @pytest.mark.parametrize(("habit", "workers"), [("shuffles", 1), ("shuffles with its own generator", 2)])
 def test_skipping_other_samples_than_were_trained_is_reported(endpoints, tmp_path, program, habit, workers):

@@ -93,6 +93,7 @@ def fit(habit="", every=None, epochs=3, **faults):
     note_weights(module)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("habit", "every", "workers", "fault"),
     [
@@ -130,6 +131,7 @@ def wait_for_line(job, text):
         time.sleep(0.05)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("habit", "every", "workers", "back"), [("", None, 1, 3), ("callback", 2, 2, 4)])
 def test_the_job_goes_back_if_the_epoch_cannot_end(endpoints, tmp_path, *, habit, every, workers, back):
     job = Job(endpoints, tmp_path, fit, habit=habit, every=every)
@@ -166,6 +168,7 @@ def test_an_error_of_io_does_not_make_the_job_go_back(endpoints, tmp_path):
     assert learning_rates(job.run(habit="needs no batch")) == RATES[6:]
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(("habit", "workers"), [("", 1), ("saves only weights", 1), ("callback, names its latest", 2)])
 def test_a_training_that_never_had_an_earlier_checkpoint_goes_to_its_start(endpoints, tmp_path, habit, workers):
     job = Job(endpoints, tmp_path, fit, habit=habit)
@@ -197,6 +200,7 @@ def test_a_first_epoch_that_needs_no_batch_for_its_end_is_not_repeated(endpoints
     assert learning_rates(job.run(notice=3, variables=NO_TIME), job.run()) == RATES
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("habit", ["callback has a bug", "has a bug"])
 def test_the_job_goes_back_no_more_once_the_hook_has_failed_with_its_batches(endpoints, tmp_path, habit):
     job = Job(endpoints, tmp_path, fit, habit=habit, every=2)
@@ -208,6 +212,7 @@ def test_the_job_goes_back_no_more_once_the_hook_has_failed_with_its_batches(end
     assert learning_rates(job.run(habit="")) == RATES[4:]
 
 
+@pytest.mark.exhaustive
 def test_a_job_that_would_not_go_back_keeps_its_warning_after_such_a_failure(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, fit, every=2)
     job.run(habit="has a bug", fails=True)
@@ -216,6 +221,7 @@ def test_a_job_that_would_not_go_back_keeps_its_warning_after_such_a_failure(end
     assert "WARNING: on_train_epoch_end has failed" in job.run().output
 
 
+@pytest.mark.exhaustive
 def test_two_notices_in_one_validation_go_back_twice(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, fit, habit="callback")
     for _ in range(2):
@@ -224,6 +230,7 @@ def test_two_notices_in_one_validation_go_back_twice(endpoints, tmp_path):
     assert learning_rates(job.run()) == RATES[3:]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("notice", "epochs"), [(3, 1), (6, 3)], ids=["no step follows", "damaged"])
 def test_without_a_place_to_go_back_to_the_error_is_a_warning(endpoints, tmp_path, notice, epochs):
     job = Job(endpoints, tmp_path, fit, epochs=epochs)
@@ -258,6 +265,7 @@ def with_trainer(habit, strategy, **faults):
     note_weights(trainer.model)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("habit", "strategy", "variables"),
     [("shrinks", "steps", {}), ("shrinks", "epoch", {}), ("stops early", "steps", {}), ("", "steps", NO_TIME)],

@@ -99,7 +99,7 @@ def fit(habit="", notice=0, crash=0, samples=12):
     note("weights", torch.cat([each.flatten() for each in module.state_dict().values()]).tolist())
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize(
     ("habit", "faults"),
     [
@@ -140,6 +140,7 @@ def test_on_train_start_may_change_the_state_as_with_lightning_alone(endpoints, 
     assert "raftkv: WARNING" not in resumed.output
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("first", "later"), [(2, 1), (1, 3)])
 def test_last_step_with_fewer_batches_keeps_its_gradient_in_another_size(endpoints, tmp_path, first, later):
     calm, job = (Job(endpoints, tmp_path / name, fit, samples=10 * first) for name in ("calm", "resized"))

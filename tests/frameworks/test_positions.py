@@ -139,6 +139,7 @@ def test_the_checkpoint_of_a_single_worker_keeps_its_size_too(endpoints, tmp_pat
     assert REFUSAL in job.run(2, fails=True).output
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("habit", "in_holder", "variables"),
     [
@@ -275,6 +276,7 @@ def fit(module):
     raftkv.torch.lightning.attach(trainer).fit(module(), DataLoader(tiny.samples(), 80))
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("module", "warnings"), [(OneBatch, 0), (TwoBatches, 1)])
 def test_a_step_that_reads_the_loader_itself_gets_one_warning(endpoints, tmp_path, module, warnings):
     assert Job(endpoints, tmp_path, fit, module=module).run().output.count("samples are not tracked") == warnings

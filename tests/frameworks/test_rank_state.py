@@ -118,6 +118,7 @@ def counting(notice=0, *, has_loader=True, stride=0, **options):
                 signal.raise_signal(signal.SIGTERM)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("has_loader", "workers"), [(False, 2), (True, 1), *campaign([], [(False, 1), (True, 2)])])
 def test_loop_grows_with_a_counter_and_a_new_rank_keeps_its_seed(endpoints, tmp_path, has_loader, workers):
     job = Job(endpoints, tmp_path, counting, has_loader=has_loader)
@@ -238,6 +239,7 @@ def test_recipe_for_accelerate_trains_the_same_with_workers_that_stay(rehearse, 
     assert (verdict.result.name, verdict.resumed_after) == ("SAME", 6)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("decay", [0.9, 1])
 def test_prepared_scheduler_keeps_the_size_unless_its_rate_is_constant(endpoints, tmp_path, decay):
     job = Job(endpoints, tmp_path, accelerated, prepares_scheduler=True, decay=decay)

@@ -101,7 +101,7 @@ def test_a_right_loop_with_dropout_and_batch_norm_is_the_same(rehearse):
     assert [verdicts[fault].repeated_steps for fault in ("kill", "notice", "grow", "shrink")] == [1, 0, 0, 0]
 
 
-@pytest.mark.sampled(4)
+@pytest.mark.sampled(9)
 @pytest.mark.parametrize(
     ("without", "fault", "step", "quantity"),
     [
@@ -123,6 +123,7 @@ def test_an_omission_is_reported_with_its_first_step(rehearse, without, fault, s
     assert exit_status([*verdicts.values()]) == 1
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("habit", "result", "words"), [("", "same", "the job keeps its size"), ("saves only a count", "different", "fixed size")]
 )
@@ -139,6 +140,7 @@ def stopped_before_it_raises():
         os._exit(1)
 
 
+@pytest.mark.exhaustive
 def test_a_job_gets_its_node_back_if_the_workers_that_refuse_its_size_raise_no_error(rehearse):
     verdict = rehearse(stopped_before_it_raises, "shrink", at=3, steps=6)["shrink"]
     assert (verdict.result, "the job keeps its size" in verdict.detail) == ("same", True)
@@ -185,6 +187,7 @@ def test_an_average_outside_the_state_is_reported_wherever_it_is(rehearse, kind,
     assert rehearse(partial(averaging, kind), fault, at=4, steps=7)[fault].quantity == "averaged weights"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("kind", ["list", *(pytest.param(each, marks=pytest.mark.exhaustive) for each in ("lazy", "sum"))])
 def test_an_average_in_the_state_is_the_same_although_other_tensors_are_lost(rehearse, kind):
     verdicts = rehearse(partial(averaging, kind, is_kept=True), "notice", "grow", at=4, steps=7)
@@ -219,13 +222,14 @@ def augmenting(*, loses_moments=False, ends_step=False, processes=1, generators=
                 scheduler.step()
 
 
+@pytest.mark.exhaustive
 def test_other_augmentations_of_the_same_indices_are_a_remark(rehearse):
     verdicts = rehearse(augmenting, "notice", "shrink", steps=7)
     assert exit_status([*verdicts.values()]) == 0
     assert "the same indices give other values" in verdicts["notice"].remark
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("options", "detail", "remedy"),
     [
@@ -239,6 +243,7 @@ def test_a_loss_is_found_despite_augmentations_and_gets_a_remedy_that_applies(re
     assert verdict.remedy.startswith(remedy)
 
 
+@pytest.mark.exhaustive
 def test_draws_that_begin_again_are_a_difference(rehearse):
     verdict = rehearse(partial(augmenting, processes=0, generators=False), "notice", steps=5, nodes=1)["notice"]
     assert verdict.quantity == "random draws"
@@ -249,6 +254,7 @@ def differs_in_a_job():
     loop(decay_every=2 if "RAFTKV_JOB" in os.environ else 3)
 
 
+@pytest.mark.exhaustive
 def test_a_training_that_the_job_alone_changes_is_reported(rehearse):
     assert rehearse(differs_in_a_job, "options")["options"].detail == "step 3, learning rate: 0.009 instead of 0.01"
 
@@ -299,25 +305,28 @@ def adversarial():
     attach(trainer).fit(Adversarial(), torch.utils.data.DataLoader(data, 6))
 
 
+@pytest.mark.exhaustive
 def test_a_gan_that_draws_samples_at_the_end_of_its_epoch_is_the_same(rehearse):
     verdicts = rehearse(adversarial, "kill", "grow", at=4, steps=4)
     assert verdicts["kill"].detail == "bit for bit"
     assert verdicts["grow"].detail == "in its restored state, rates and indices; from 2 workers to 3"
 
 
+@pytest.mark.exhaustive
 def test_a_global_batch_that_the_program_requests_is_no_difference(rehearse):
     verdict = rehearse(larger_steps, "options")["options"]
     assert verdict.result == "same"
     assert "steps of 24 samples instead of 16" in verdict.detail
 
 
+@pytest.mark.exhaustive
 def test_a_program_with_checkpoints_of_its_own_is_followed_by_its_weights(rehearse):
     verdicts = rehearse(by_hand, *CHECKS)
     assert exit_status([*verdicts.values()]) == 0
     assert {verdicts[fault].resumed_after for fault in ("kill", "notice", "grow", "shrink")} == {4}
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize(
     ("options", "fault", "status", "detail"),
     [
@@ -345,6 +354,7 @@ def test_a_program_that_does_not_train_has_no_verdict(rehearse, tmp_path, source
     assert detail in verdict.detail
 
 
+@pytest.mark.exhaustive
 def test_without_a_gpu_for_another_node_the_job_grows_from_a_smaller_size(testbed, tmp_path):
     program = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)[0].replace("optimizer)", "optimizer, scheduler=scheduler)")
     (tmp_path / "train.py").write_text(f"import os\nprint('GPU', os.environ['CUDA_VISIBLE_DEVICES'])\n{program}")
@@ -369,6 +379,7 @@ def test_real_checkpoints_are_neither_read_nor_changed(rehearse, tmp_path, folde
     assert files(work) == before
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("saves", [True, False])
 def test_a_real_checkpoint_in_the_format_of_the_program_is_hidden(rehearse, tmp_path, saves):
     model = nn.ModuleDict({"module": tiny.network()})
@@ -405,7 +416,7 @@ def needs(path):
     loop()
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("is_absolute", [False, True])
 def test_an_input_that_looks_like_a_checkpoint_must_be_named(rehearse, tmp_path, is_absolute):
     torch.save(1, data := tmp_path / "work/data.pt")
@@ -439,6 +450,7 @@ pathlib.Path("cache/download").touch()
 """
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("change", ["open('cache/last.pt', 'w')", "import torch; torch.save(1, 'cache/next')"])
 def test_checkpoints_in_a_cache_do_not_change(tmp_path, change):
     (cache := tmp_path / "cache").mkdir()
@@ -451,6 +463,7 @@ def test_checkpoints_in_a_cache_do_not_change(tmp_path, change):
     assert b"stopped" in result.stderr
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("change", ["import torch; torch.save(1, real)", "open(real, 'w')"])
 def test_a_file_in_shared_memory_does_not_change(tmp_path, change):
     with tempfile.NamedTemporaryFile(dir="/dev/shm") as real:

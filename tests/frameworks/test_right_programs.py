@@ -221,6 +221,7 @@ def test_the_digest_of_a_sharded_tensor_has_each_shard_at_its_place(endpoints, t
 # --- changes of size
 
 
+@pytest.mark.sampled(3)
 @each_program
 def test_other_batches_come_with_one_warning_that_names_the_way_to_forbid_them(endpoints, tmp_path, program):
     job = Job(endpoints, tmp_path, program, global_batch=16)

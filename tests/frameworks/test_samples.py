@@ -71,6 +71,7 @@ def test_a_single_device_without_a_seed_continues_its_epoch(job):
     assert trained(single.run(notice=2), single.run(notice=9), single.run()) == TWICE
 
 
+@pytest.mark.sampled(2)
 @each_program
 def test_workers_beyond_the_global_batch_do_not_change_the_weights(job):
     options = {"batch": 1, "accumulation": 1, "global_batch": 2, "samples": 6}
@@ -81,6 +82,7 @@ def test_workers_beyond_the_global_batch_do_not_change_the_weights(job):
     assert grown.weights == close_to(job("undisturbed", **options).run().weights)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("program", ["transformers"])
 @pytest.mark.parametrize("batch", [1, 4])
 def test_a_loss_that_is_divided_by_the_tokens_of_a_step_is_not_weighted_twice(job, batch):
@@ -90,6 +92,7 @@ def test_a_loss_that_is_divided_by_the_tokens_of_a_step_is_not_weighted_twice(jo
     assert elastic.run(3).weights == close_to(job("undisturbed", **options).run().weights)
 
 
+@pytest.mark.sampled(2)
 @each_program
 def test_another_order_is_reported_and_another_global_batch_is_refused(job, program):
     changed = job()
@@ -153,6 +156,7 @@ def test_a_tuners_trial_is_no_training(job):
     assert trained(tuned.run(notice=3), tuned.run()) == TWICE
 
 
+@pytest.mark.sampled(2)
 @each_framework
 def test_a_training_that_has_stopped_early_stays_stopped(job):
     stopped = job(early_stop=4)
@@ -160,6 +164,7 @@ def test_a_training_that_has_stopped_early_stays_stopped(job):
     assert (trained(again), again.weights) == ({}, first.weights)
 
 
+@pytest.mark.sampled(2)
 @each_framework
 def test_a_new_job_continues_a_training_that_has_stopped_early(job):
     stopped = job(early_stop=4)
@@ -172,6 +177,7 @@ def test_a_raised_limit_continues_the_training(job):
     assert trained(phased.run(notice=6), phased.run()) == TWICE
 
 
+@pytest.mark.sampled(2)
 @each_program
 def test_a_call_after_an_error_continues_from_the_latest_checkpoint(job):
     retried = job().run(error=10)
@@ -187,6 +193,7 @@ def test_what_a_callback_changes_in_a_checkpoint_is_no_damage(job):
     assert trained(edited.run(notice=5), edited.run()) == TWICE
 
 
+@pytest.mark.sampled(2)
 @each_program
 def test_the_folder_is_enough_without_the_record(job):
     forgotten = job()
@@ -195,6 +202,7 @@ def test_the_folder_is_enough_without_the_record(job):
     assert len(forgotten.run(2).of("rate")) == 4
 
 
+@pytest.mark.sampled(2)
 @each_program
 def test_a_new_name_warns_and_keeps_the_checkpoints_from_which_another_can_resume(job):
     old = job()
@@ -253,6 +261,7 @@ def test_the_last_evaluation_is_repeated_too(job):
     assert (resumed.of("evaluated"), trained(resumed), len(resumed.of("weights"))) == ([6], {}, 1)
 
 
+@pytest.mark.sampled(2)
 @each_program
 def test_workers_save_and_stop_together_while_the_cluster_is_away(job, cluster):
     away, pids = job(keep=1, accumulation=1, global_batch=8), [member.process.pid for member in cluster.nodes]

@@ -209,6 +209,7 @@ def test_a_stop_that_a_later_training_follows_holds_in_the_next_run(endpoints, t
     assert not job.run(variables=REQUEUED).of("step")
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("options", "variables", "last"), [({"stop": 6}, {}, 6), ({"stop": 6}, REQUEUED, 12), ({"patience": 1}, REQUEUED, 6)]
 )
@@ -242,6 +243,7 @@ def test_a_stop_without_an_identity_holds_after_a_restart(endpoints, tmp_path):
     assert not job.run().of("step")
 
 
+@pytest.mark.sampled(3)
 @each_framework
 @pytest.mark.parametrize("saves", [True, False])
 def test_a_final_stop_holds_in_the_next_run(endpoints, tmp_path, train, saves):

@@ -53,6 +53,7 @@ def test_kills_at_random_moments_cost_at_most_one_step_each(cluster, endpoints, 
     assert len(list((tmp_path / "shaken").rglob("survivor-*"))) == 0
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_world_of_another_size_goes_on_from_the_survivor_s_step(endpoints, tmp_path, program):
     options = SURVIVING | {"global_batch": 8, "adam": False}
@@ -67,6 +68,7 @@ def test_a_world_of_another_size_goes_on_from_the_survivor_s_step(endpoints, tmp
     assert second.weights == pytest.approx(calm.weights, abs=1e-5)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_survivor_saves_while_it_waits_in_a_collective(endpoints, tmp_path, program):
     job = Nodes(endpoints, tmp_path, program, nodes=2, global_batch=8, **SURVIVING)
@@ -77,6 +79,7 @@ def test_a_survivor_saves_while_it_waits_in_a_collective(endpoints, tmp_path, pr
         assert min(job.world().of("step")) == 4
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_worker_with_an_error_of_its_own_saves_nothing(endpoints, tmp_path, program):
     with Nodes(endpoints, tmp_path, program, nodes=2, global_batch=8, **SURVIVING) as job:

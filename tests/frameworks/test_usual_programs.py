@@ -134,6 +134,7 @@ def test_averages_that_are_saved_in_the_background_are_not_resumed(endpoints, tm
     assert job.run(2).weights == calm.run(2).weights
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("habit", "faults"),
     [("batch size", [{"crash": 3}, {"notice": 8}]), ("batch size, estimates", [{"notice": 3}, {"crash": 8}])],
@@ -197,6 +198,7 @@ def with_fabric(strategy, **faults):
     note_weights(model)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("strategy", "workers"), [("ddp", 2), ("auto", 1)])
 def test_the_model_of_fabric_resumes(endpoints, tmp_path, strategy, workers):
     calm, job = calm_and_job(endpoints, tmp_path, with_fabric, strategy=strategy)
@@ -267,6 +269,7 @@ def gathering(framework, **faults):
     programs.Script(samples=37, epochs=1, global_batch=16, options={"keep_batch_size": True}, **faults).run(framework)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("framework", ["loop", "transformers", "lightning"])
 def test_keep_batch_size_allows_only_sizes_with_equal_batches(endpoints, tmp_path, framework):
     job = Job(endpoints, tmp_path, gathering, framework=framework)

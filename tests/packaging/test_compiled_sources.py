@@ -12,6 +12,7 @@ import pytest
 import hatch_build
 
 
+@pytest.mark.exhaustive
 def test_prepared_sources_have_the_same_dataclasses_on_the_same_lines(tmp_path: Path) -> None:
     hatch_build.prepare(tmp_path)
     compared = 0

@@ -63,6 +63,7 @@ def test_a_crash_at_any_crash_point_loses_nothing() -> None:
     assert set(FAILPOINTS) - injected == set()
 
 
+@pytest.mark.exhaustive
 def test_every_kind_of_fault_occurs() -> None:
     injected = simulate(12, *ALL_FAULTS, duration_s=21.0).injected
     for what in ("weather", "clog", "pause", "clock", "restart", "restart upgrade", "admin compact", "admin transfer"):
@@ -81,6 +82,7 @@ def test_disk_corruption_is_detected_at_the_next_start_and_the_node_is_replaced(
     assert injected["member remove"]
 
 
+@pytest.mark.exhaustive
 def test_clients_reach_only_their_side_of_a_partition_until_it_heals() -> None:
     away = [(node, CLIENTS) for node in (1, 2, 3)]
     cut = Partition(at_s=2.0, for_s=3.0, links=(*away, *both_ways([(1, 2), (1, 3)])), shape="isolate")

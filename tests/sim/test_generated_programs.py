@@ -209,6 +209,7 @@ def test_a_limit_for_the_clean_up_after_a_callback_is_found(monkeypatch):
     assert simulate(program).violation.found_by == "two holders"
 
 
+@pytest.mark.exhaustive
 def test_programs_run_in_several_processes():
     result = CliRunner().invoke(programs, ["--seeds", "100000..100040", "--jobs", "2"])
     assert result.exit_code == 0, result.output

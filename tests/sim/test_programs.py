@@ -44,6 +44,7 @@ def test_a_timer_is_late_after_a_pause_and_later_after_a_suspension(suspend, wok
         assert run(scenario()) == pytest.approx([woken_at, suspended_s])
 
 
+@pytest.mark.exhaustive
 def test_a_replay_has_the_same_trace_and_names_nodes_by_number_in_its_logs():
     schedule = Schedule((Crash(at_s=1.0, for_s=0.5, node=2), Crash(at_s=1.0, node=CLIENTS)), 2.0)
     seed = seed_with(lambda setup: setup.connected and setup.traffic.lockers and setup.traffic.think_s > 0.1, nodes=3)

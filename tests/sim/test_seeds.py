@@ -47,6 +47,7 @@ def test_no_volume_is_lost_while_a_stopped_member_has_never_caught_up() -> None:
     assert result.verdict != VIOLATION, str(result)
 
 
+@pytest.mark.exhaustive
 def test_a_check_that_reads_a_damaged_entry_before_its_node_raises_no_alarm() -> None:
     result = run_seed(680094, workload="api")
     assert result.verdict == OK, str(result)
@@ -74,6 +75,7 @@ def test_a_paused_survivor_may_read_the_checkpoint_of_a_later_world():
     assert result.verdict == OK, str(result)
 
 
+@pytest.mark.exhaustive
 def test_a_stream_that_a_node_abandons_no_longer_counts_for_its_backlog():
     result = run_seed(9800244, workload="load")
     assert result.verdict == OK, str(result)
@@ -90,6 +92,7 @@ def test_no_script_waits_for_a_command_that_an_older_member_lacks() -> None:
     assert result.verdict == OK, str(result)
 
 
+@pytest.mark.exhaustive
 def test_a_task_that_never_ends_fails_its_seed_instead_of_blocking_the_campaign(monkeypatch: pytest.MonkeyPatch) -> None:
     publish = node.publish
 

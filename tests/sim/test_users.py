@@ -11,6 +11,7 @@ def test_nodes_decide_as_the_model_does_under_faults(seed):
     assert result.verdict != VIOLATION, result
 
 
+@pytest.mark.exhaustive
 def test_users_are_both_accepted_and_denied():
     result = run_seed(3, workload=USERS, duration_s=6.0, kinds=(), keep=True)
     assert result.verdict == OK

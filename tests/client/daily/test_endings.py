@@ -70,6 +70,7 @@ else:
 """
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("how", "number", "code"),
     [

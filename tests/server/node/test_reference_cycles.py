@@ -131,6 +131,7 @@ async def websockets(client):
         assert "created" in await websocket.receive_str()
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     "requests",
     [

@@ -205,6 +205,7 @@ def cases():
         ]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.interpreted  # compiled lines cannot be counted
 @pytest.mark.parametrize(("name", "user"), list(cases()))
 def test_the_longest_turn_does_not_grow_with_the_state(name, user, monkeypatch):

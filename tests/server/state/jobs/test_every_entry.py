@@ -69,6 +69,7 @@ class Observer:
             assert status == self.status(node), node
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("seed", range(campaign(6, 200)))
 def test_invariants_hold_and_observers_and_a_replica_that_loads_the_rows_are_up_to_date(seed):
     steady = Machine()

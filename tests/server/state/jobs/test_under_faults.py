@@ -51,6 +51,7 @@ async def trouble(training: Training, agents: dict[str, asyncio.Task[None]], tas
                 agents[name] = tasks.create_task(Agent(training, name).live())
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(campaign(2, 4)))
 def test_there_is_one_world_per_round_under_all_failures(seed: int) -> None:

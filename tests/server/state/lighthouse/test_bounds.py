@@ -56,6 +56,7 @@ async def refuses_then_serves(training: Training, job: str = JOB) -> None:
     assert await call(training, job, "late") == ["late"]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.slow
 def test_number_of_jobs_with_heartbeats_is_bounded() -> None:
     async def scenario(training: Training) -> None:
