@@ -45,6 +45,7 @@ def _ranks(begun: list[tuple[int, int]]) -> set[int]:
     return {rank for rank, _ in begun}
 
 
+@pytest.mark.exhaustive
 def test_late_node_joins_the_example_as_its_head_says(endpoints: str, tmp_path: Path) -> None:
     first = _example(endpoints, "first", tmp_path)
     with agents(first):

@@ -93,6 +93,7 @@ def test_spare_outwaits_its_timeout_and_replaces_a_killed_agent_whose_workers_en
     assert spare.said("have not stopped within 1 s: raise --rdzv-conf shutdown_timeout")
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("fault", "reason"), [("fail", "exit code 3"), ("hang", "step 19")])
 def test_restart_is_no_notice_to_the_other_workers(job, start, fault, reason):
     agent = start("a", "--nproc-per-node=2", "--max-restarts=1", conf="hang_timeout=3,restart_hung=true", fault=fault)

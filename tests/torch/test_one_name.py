@@ -3,12 +3,15 @@
 import os
 import subprocess
 
+import pytest
+
 from raftkv.pb import rendezvous as pb
 from tests.harness.named_cluster import NamedCluster
 from tests.harness.namespaces import needs_namespaces
 from tests.torch.agents import PATIENCE_S, TORCHRUN
 
 
+@pytest.mark.exhaustive
 @needs_namespaces
 def test_an_agent_leaves_a_stopped_member_for_another_address_of_the_name():
     with NamedCluster() as cluster:

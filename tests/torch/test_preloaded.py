@@ -13,6 +13,7 @@ from tests.torch.agents import DECIMAL, Agent, agents
 PROGRAM = Path(__file__).parent / "programs" / "preloaded.py"
 
 
+@pytest.mark.exhaustive
 def test_preloaded_workers_train_and_restart(endpoints: str, tmp_path: Path) -> None:
     arguments = ["--nnodes", "1", "--nproc-per-node", "2", "--max-restarts", "1", "--rdzv-backend", "raftkv"]
     arguments += ["--rdzv-endpoint", endpoints, "--rdzv-id", "preloaded", "--rdzv-conf", "preload=torch;numpy.random"]

@@ -24,6 +24,7 @@ from tests.torch.agents import CLOCK, PATIENCE_S, descendants
 WORKER = Path(__file__).parent / "programs" / "worker_of_group.py"
 
 
+@pytest.mark.exhaustive
 def test_three_processes_at_two_endpoints_form_a_group(endpoints: str) -> None:
     namespace = Namespace("group", "1")
     with StoreServer(Access(endpoints), namespace) as one, StoreServer(Access(endpoints), namespace) as other:
@@ -113,6 +114,7 @@ def test_endpoint_of_an_address_commits_the_last_write_and_ends_with_its_store(e
         assert other.check(["group/last"])
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("end", ["sys.exit", "os._exit"])
 def test_a_groups_write_right_before_the_exit_reaches_the_other_ranks(endpoints, end):
     program = f"""if True:

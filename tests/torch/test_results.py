@@ -76,6 +76,7 @@ def test_worker_that_gets_the_signal_before_its_agent_and_exits_with_0_pauses_th
     assert (tmp_path / "outcome").read_text() == "paused\n"
 
 
+@pytest.mark.exhaustive
 def test_node_whose_workers_have_stopped_for_the_signal_of_another_node_joins_the_next_round(endpoints, job, tmp_path):
     a, b = (
         torchrun(name, endpoints, job.job, tmp_path, "ttl=10", nodes="2", script=script)

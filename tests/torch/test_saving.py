@@ -2,9 +2,12 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.torch.agents import Agent, agents
 
 
+@pytest.mark.exhaustive
 def test_a_survivor_saves_between_saves_in_the_background(endpoints, tmp_path):
     arguments = ["--nnodes", "1", "--nproc-per-node", "2", "--max-restarts", "1", "--rdzv-backend", "raftkv"]
     arguments += [

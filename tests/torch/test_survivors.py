@@ -174,6 +174,7 @@ def test_growth_keeps_the_survivors_and_a_pause_ends_them_in_order(job_of, tmp_p
         )
 
 
+@pytest.mark.exhaustive
 def test_next_world_does_not_wait_for_the_exit_of_a_worker_with_a_notice(job_of):
     with job_of(mode="stay", options=["--nnodes=1:2"], conf="last_call_timeout=600,shutdown_timeout=600") as job:
         job.start(2)
@@ -200,6 +201,7 @@ def test_exception_of_the_program_uses_up_the_restarts_of_its_node_only(job_of):
         assert job.rendezvous.status().outcome == pb.FAILED
 
 
+@pytest.mark.exhaustive
 def test_survivor_leaves_a_collective_with_a_frozen_node(job_of):
     with job_of(mode="stay", options=["--nnodes=1:2"], conf="last_call_timeout=30,ttl=4") as job:
         job.start(2)
