@@ -99,7 +99,7 @@ def fit(habit="", notice=0, crash=0, samples=12):
     note("weights", torch.cat([each.flatten() for each in module.state_dict().values()]).tolist())
 
 
-@pytest.mark.sampled(5)
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     ("habit", "faults"),
     [

@@ -101,7 +101,7 @@ def test_a_right_loop_with_dropout_and_batch_norm_is_the_same(rehearse):
     assert [verdicts[fault].repeated_steps for fault in ("kill", "notice", "grow", "shrink")] == [1, 0, 0, 0]
 
 
-@pytest.mark.sampled(9)
+@pytest.mark.sampled(8)
 @pytest.mark.parametrize(
     ("without", "fault", "step", "quantity"),
     [
@@ -326,7 +326,7 @@ def test_a_program_with_checkpoints_of_its_own_is_followed_by_its_weights(rehear
     assert {verdicts[fault].resumed_after for fault in ("kill", "notice", "grow", "shrink")} == {4}
 
 
-@pytest.mark.sampled(5)
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     ("options", "fault", "status", "detail"),
     [

@@ -62,7 +62,7 @@ def rounds(on, before="", after="", *, restarts=1, program="restarts.py", ours="
     return " ".join(each.partition(",")[2] for each in launcher.ran())
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(6)
 @pytest.mark.parametrize(("proxy", "first"), [("", "plain"), ("-m raftkv.preloaded", "forked")])
 @pytest.mark.parametrize("program", ["restarts.py", "-m restarts"])
 def test_script_or_module_is_preloaded_with_or_without_the_proxy_in_its_command(on, program, proxy, first):

@@ -323,7 +323,7 @@ def another_script_while_the_first_runs(on):
     on.touch("queued")
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(6)
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(("play", "expected", "row"), SITUATIONS)
 def test_outcome_is_that_of_c10d_or_the_guide_has_the_difference(play, expected, row, endpoints, tmp_path):

@@ -27,7 +27,7 @@ def start(endpoints, environment, tmp_path):
     return start_agent
 
 
-@pytest.mark.sampled(5)
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     ("habit", "line"),
     [

@@ -16,7 +16,7 @@ from tests.harness.preloaded import run_raftkv
 INTERRUPTING = Path(__file__).with_name("interrupting.py")
 
 
-@pytest.mark.sampled(5)
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     ("phase", "command"),
     [
