@@ -87,6 +87,11 @@ def test_acknowledgements_may_free_no_room_until_all_members_were_reachable():
     assert result.verdict == OK, str(result)
 
 
+def test_a_script_may_lose_its_watch_to_the_compaction_of_another():
+    result = run_seed(10700588, workload="client")
+    assert result.verdict == OK, str(result)
+
+
 def test_no_script_waits_for_a_command_that_an_older_member_lacks() -> None:
     result = run_seed(5, workload="swarm")
     assert result.verdict == OK, str(result)

@@ -120,7 +120,8 @@ async def tokens(stage: Stage) -> None:
         proxy.rejections[method] = [errors.InvalidAuthTokenError()] * stage.rng.choice((1, 2, 3))
     async with client.watch(key) as watch:
         await asyncio.gather(client.put(key, "1"), client.put(f"{key}/", ""))
-        same((await anext(watch.events())).kv.version, 1)
+        with suppress(errors.WatchCompactedError):  # another script compacts
+            same((await anext(watch.events())).kv.version, 1)
     same((await client.lease_keep_alive(await client.lease_grant(TTL_S))).TTL, TTL_S)
     proxy.rejections["Put"] = [errors.InvalidAuthTokenError()] * 100
     with raises(errors.InvalidAuthTokenError):
