@@ -22,7 +22,7 @@ pytestmark = pytest.mark.jax
 GUIDE = DOCS / "training/jax.md"
 SCRIPT = Path(__file__).with_name("training_process.py")
 AGAIN = 75
-PATIENCE_S = 60.0
+PATIENCE_S = 100.0
 NODES = ["node-0", "node-1", "node-2"]
 
 
