@@ -34,7 +34,9 @@ def as_released(tree, framework, **options):
     programs.Script(**options).run(framework)
 
 
-@pytest.mark.parametrize("release", ["892d42ce", "ff922b17", "b22519f9", "83f9e9a4", "e53c2015", "ea45ba87"], indirect=True)
+@pytest.mark.parametrize(
+    "release", ["892d42ce", "ff922b17", "b22519f9", "83f9e9a4", "e53c2015", "ea45ba87", "bf498e7b"], indirect=True
+)
 @pytest.mark.parametrize("framework", ["transformers", "lightning", "loop"])
 def test_a_checkpoint_of_a_release_resumes(release, framework, endpoints, tmp_path):  # noqa: F811
     job = Job(endpoints, tmp_path / "job", as_released, adam=True)
@@ -67,7 +69,7 @@ def two_models(total, tree=None):
 
 
 @pytest.mark.parametrize(
-    "release", ["d2c8063", "892d42ce", "ff922b17", "b22519f9", "83f9e9a4", "e53c2015", "ea45ba87"], indirect=True
+    "release", ["d2c8063", "892d42ce", "ff922b17", "b22519f9", "83f9e9a4", "e53c2015", "ea45ba87", "bf498e7b"], indirect=True
 )
 def test_a_checkpoint_with_pickled_classes_resumes(release, endpoints, tmp_path):  # noqa: F811
     job = Job(endpoints, tmp_path / "job", two_models)

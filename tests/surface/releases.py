@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-RELEASES = ("883f559", "6135a4e", "d2c8063", "892d42ce", "ff922b17", "b22519f9", "83f9e9a4", "e53c2015", "ea45ba87")
+RELEASES = ("883f559", "6135a4e", "d2c8063", "892d42ce", "ff922b17", "b22519f9", "83f9e9a4", "e53c2015", "ea45ba87", "bf498e7b")
 UPGRADES = (*(pytest.param(each, marks=pytest.mark.exhaustive) for each in RELEASES[4:-2]), *RELEASES[-2:])
 """The releases that run beside this version, in a cluster or a job."""
 ROOT = Path(__file__).parents[2]

@@ -32,7 +32,7 @@ def wait_for_checkpoints(job, agent):
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("release", "its_rules"),
-    [("892d42ce", 2), ("ff922b17", 4), ("b22519f9", 5), ("83f9e9a4", 6), ("e53c2015", 7), ("ea45ba87", 8)],
+    [("892d42ce", 2), ("ff922b17", 4), ("b22519f9", 5), ("83f9e9a4", 6), ("e53c2015", 7), ("ea45ba87", 8), ("bf498e7b", 9)],
     indirect=["release"],
 )
 def test_jobs_of_both_versions_keep_their_processes_and_checkpoints(release, its_rules, tmp_path):  # noqa: F811
