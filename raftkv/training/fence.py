@@ -21,7 +21,7 @@ from urllib.parse import quote
 
 from raftkv.clock import unix_time
 from raftkv.errors import RoundOverError
-from raftkv.training import manifest
+from raftkv.training import manifest, storage
 from raftkv.training.resume import last_serial, manifests_in
 
 KEPT_CLAIMS = 64
@@ -89,8 +89,8 @@ class Fence:
         claims = [*(each for each in claims if each.agent != self._mine.agent), self._mine]
         self.number = max(self.number, self._number() + 1)
         with suppress(OSError):
-            manifest.write_file(self._claims_path, json.dumps(claims[-KEPT_CLAIMS:]).encode())
-            manifest.write_file(self._number_path, f"{self.number}\n".encode())
+            storage.write_file(self._claims_path, json.dumps(claims[-KEPT_CLAIMS:]).encode())
+            storage.write_file(self._number_path, f"{self.number}\n".encode())
             self._has_claimed = True
 
     def _claims(self) -> list[Claim]:
@@ -107,7 +107,7 @@ class Fence:
 
     def _read(self, path: str) -> bytes:
         try:
-            with manifest.open_file(path) as file:
+            with storage.open_file(path) as file:
                 return file.read()
         except OSError as error:
             if self._has_claimed and not isinstance(error, FileNotFoundError):

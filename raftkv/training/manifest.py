@@ -5,8 +5,6 @@
 
 It names the job and the training, so the folder is enough when the cluster has no record. It also has the size and a checksum of
 each file. The checksum covers the ends of a file only, because reading a whole checkpoint again would double the time of a save.
-
-Locations are paths or URLs. URLs need fsspec, which torch brings.
 """
 
 import glob
@@ -14,14 +12,14 @@ import json
 import os
 import posixpath
 import shutil
-import uuid
 import zlib
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
 from raftkv.errors import ConfigError
+from raftkv.training import storage
 from raftkv.training.batches import Batching
 
 NAME = "raftkv.json"
@@ -149,14 +147,14 @@ class Manifest:
 
     def write(self) -> None:
         """Writes the manifest atomically."""
-        write_file(_path_of(self.location), json.dumps(self._content(), indent=1).encode())
+        storage.write_file(_path_of(self.location), json.dumps(self._content(), indent=1).encode())
 
     def write_before_overwriting(self) -> None:
         """Adds this manifest to that of the file which it will replace, so that both versions of the file are checkpoints."""
         with suppress(ValueError):
-            if (old := read(self.location)) is not None and not _is_folder(self.location):
+            if (old := read(self.location)) is not None and not storage.is_folder(self.location):
                 content = old._content() | {"next": self._content()}  # noqa: SLF001  # the same class
-                write_file(_path_of(self.location), json.dumps(content, indent=1).encode())
+                storage.write_file(_path_of(self.location), json.dumps(content, indent=1).encode())
 
     def _content(self) -> dict[str, Any]:
         content = {"format": FORMAT, **asdict(self), "folder": posixpath.relpath(self.folder, posixpath.dirname(self.location))}
@@ -165,9 +163,9 @@ class Manifest:
 
     def write_ahead(self, *, is_folder: bool) -> None:
         """Writes the manifest before the files, which shows whose they are if the writer is killed."""
-        if is_folder and not is_url(self.location):
+        if is_folder and not storage.is_url(self.location):
             Path(self.location).mkdir(parents=True, exist_ok=True)
-        if not is_folder or not is_url(self.location):  # an object store has no empty folders
+        if not is_folder or not storage.is_url(self.location):  # an object store has no empty folders
             replace(self, unfinished=True).write()
 
     def is_in(self, folder: str) -> bool:
@@ -176,12 +174,13 @@ class Manifest:
 
     def damage(self) -> str:
         """Describes the damage to the checkpoint's files; empty if they are intact."""
-        if not exists(self.location):
+        if not storage.exists(self.location):
             return "it does not exist"
-        for name in self.files or _names(self.location):
+        files = {name: summary for name, summary in self.files.items() if not storage.is_transient(name)}  # 0.8 lists them
+        for name in files or _names(self.location):
             path = posixpath.join(self.location, name) if name else self.location
             try:
-                found = _compare(_summary(path), self.files[name]) if self.files else _truncation(path)
+                found = _compare(_summary(path), files[name]) if files else _truncation(path)
             except FileNotFoundError:
                 found = "is missing"
             if found:
@@ -197,7 +196,7 @@ def read(location: str) -> Manifest | None:
         ConfigError: It has a later format.
     """
     try:
-        with open_file(_path_of(location)) as file:
+        with storage.open_file(_path_of(location)) as file:
             content = json.load(file)
     except FileNotFoundError:
         return None
@@ -222,27 +221,29 @@ def read(location: str) -> Manifest | None:
 
 def locations_in(folder: str) -> list[str]:
     """The checkpoints below a folder that have a manifest."""
-    manifests = [path for pattern in _PATTERNS for path in matches(folder, pattern)]
-    return [location for path in manifests if exists(location := path[: -len(NAME) - 1])]
+    manifests = [path for pattern in _PATTERNS for path in storage.matches(folder, pattern)]
+    return [location for path in manifests if storage.exists(location := path[: -len(NAME) - 1])]
 
 
 def remove_orphans(folder: str) -> None:
     """Deletes the manifests of files that a framework has deleted."""
-    for path in matches(folder, f"*.{NAME}"):
-        if not exists(path[: -len(NAME) - 1]):
+    for path in storage.matches(folder, f"*.{NAME}"):
+        if not storage.exists(path[: -len(NAME) - 1]):
             with suppress(OSError):
-                _remote(path).rm_file(path) if is_url(path) else Path(path).unlink()
+                storage.remote(path).rm_file(path) if storage.is_url(path) else Path(path).unlink()
 
 
 def remove(location: str) -> None:
     """Deletes a checkpoint and its manifest, as far as that is possible."""
     folder, name = posixpath.split(location)
-    temporary = [] if is_url(location) else matches(folder, f"{glob.escape(name)}.{NAME}.*.tmp")  # of a killed writer
+    temporary = (
+        [] if storage.is_url(location) else storage.matches(folder, f"{glob.escape(name)}.{NAME}.*.tmp")
+    )  # of a killed writer
     for path in (location, f"{location}.{NAME}", *temporary):
         with suppress(OSError):
-            if is_url(path):
-                _remote(path).rm(path, recursive=True)
-            elif _is_folder(path):
+            if storage.is_url(path):
+                storage.remote(path).rm(path, recursive=True)
+            elif storage.is_folder(path):
                 shutil.rmtree(path, ignore_errors=True)
             else:
                 Path(path).unlink()
@@ -266,7 +267,7 @@ def _known(kind: type, content: dict[str, Any]) -> dict[str, Any]:
 
 
 def _summary(path: str) -> str:
-    with open_file(path) as file:
+    with storage.open_file(path) as file:
         checksum = zlib.crc32(file.read(CHECKED_BYTES))
         size = file.seek(0, os.SEEK_END)
         file.seek(max(0, size - CHECKED_BYTES))
@@ -282,7 +283,7 @@ def _compare(found: str, saved: str) -> str:
 
 def _is_whole_zip(path: str) -> bool:
     try:
-        with open_file(path) as file:
+        with storage.open_file(path) as file:
             return file.read(len(_ZIP_START)) == _ZIP_START and not _truncation(path)
     except FileNotFoundError:
         return False
@@ -290,7 +291,7 @@ def _is_whole_zip(path: str) -> bool:
 
 def _truncation(path: str) -> str:
     """For checkpoints without a manifest: torch.save writes zip files, and safetensors begin with the offsets of their tensors."""
-    with open_file(path) as file:
+    with storage.open_file(path) as file:
         start, size = file.read(8), file.seek(0, os.SEEK_END)
         if start.startswith(_ZIP_START):
             file.seek(max(0, size - _ZIP_END_BYTES))
@@ -306,81 +307,21 @@ def _truncation(path: str) -> str:
     return "is empty" if not size and path.endswith((".ckpt", ".pt", ".pth", ".bin", ".json", ".metadata")) else ""
 
 
-# --- paths and URLs
-
-
-def is_url(location: str) -> bool:
-    """Whether a location is no path."""
-    return "://" in location
-
-
-def exists(location: str) -> bool:
-    """Whether there is a file or folder."""
-    return bool(_remote(location).exists(location)) if is_url(location) else Path(location).exists()
-
-
-def exists_now(location: str) -> bool:
-    """For a file that another process has just written, because fsspec caches listings."""
-    if is_url(location):
-        _remote(location).invalidate_cache()
-    return exists(location)
-
-
-def matches(folder: str, pattern: str) -> list[str]:
-    """The locations below a folder that match a glob pattern."""
-    if not is_url(folder):
-        return sorted(map(str, Path(folder).glob(pattern)))
-    remote = _remote(folder)
-    root = remote._strip_protocol(folder)  # noqa: SLF001  # fsspec returns paths in this form
-    return sorted(folder + path[len(root) :] for path in remote.glob(f"{glob.escape(root)}/{pattern}"))
-
-
-def _is_folder(location: str) -> bool:
-    return bool(_remote(location).isdir(location)) if is_url(location) else Path(location).is_dir()
+# --- names
 
 
 def _path_of(location: str) -> str:
-    return f"{location}/{NAME}" if _is_folder(location) else f"{location}.{NAME}"
+    return f"{location}/{NAME}" if storage.is_folder(location) else f"{location}.{NAME}"
 
 
 def _names(location: str) -> list[str]:
     """The files of a checkpoint; the empty name stands for a checkpoint that is one file."""
-    if not _is_folder(location):
+    if not storage.is_folder(location):
         return [""]
-    names = [path[len(location) + 1 :] for path in matches(location, "**/*") if not _is_folder(path)]
-    return [name for name in names if not name.startswith(NAME)]
+    names = [path[len(location) + 1 :] for path in storage.matches(location, "**/*") if not storage.is_folder(path)]
+    return [name for name in names if not name.startswith(NAME) and not storage.is_transient(name)]
 
 
 def _resolve(folder: str, relative: str) -> str:
     scheme, separator, path = folder.rpartition("://")
     return scheme + separator + posixpath.normpath(posixpath.join(path, relative))
-
-
-def write_file(path: str, data: bytes) -> None:
-    """Replaces a file atomically."""
-    if is_url(path):
-        _remote(path).pipe_file(path, data)
-        return
-    temporary = Path(f"{path}.{uuid.uuid4().hex}.tmp")
-    temporary.parent.mkdir(parents=True, exist_ok=True)
-    try:
-        with temporary.open("wb") as file:
-            file.write(data)
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(path)
-    except BaseException:
-        temporary.unlink(missing_ok=True)
-        raise
-
-
-def open_file(path: str) -> IO[bytes]:
-    """For reading."""
-    file: IO[bytes] = _remote(path).open(path, "rb") if is_url(path) else Path(path).open("rb")  # noqa: SIM115  # the caller closes it
-    return file
-
-
-def _remote(url: str) -> Any:
-    from fsspec.core import url_to_fs  # noqa: PLC0415  # only URLs need it
-
-    return url_to_fs(url)[0]

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain, count
 
 from raftkv.errors import ConfigError
-from raftkv.training import manifest
+from raftkv.training import manifest, storage
 from raftkv.training.manifest import OFFERED, START, Manifest, World
 
 RESUME_FROM = "RAFTKV_RESUME_FROM"
@@ -209,7 +209,7 @@ def free_location(location: str, job: str, training: str, extension: str = "", *
     def is_free(candidate: str) -> bool:
         if (taken := _read(candidate)) is not None:
             return (taken.job, taken.training) == (job, training)
-        return not marker or not manifest.exists(f"{candidate}/{marker}")
+        return not marker or not storage.exists(f"{candidate}/{marker}")
 
     return next(filter(is_free, chain([location + extension], (f"{location}-{number}{extension}" for number in count(2)))))
 

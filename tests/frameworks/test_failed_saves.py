@@ -12,7 +12,7 @@ import torch.distributed as dist
 import torch.distributed.checkpoint as dcp
 
 from raftkv.torch import checkpoint
-from raftkv.training import manifest
+from raftkv.training import storage
 from tests.frameworks import unshared
 from tests.frameworks.faults import die
 from tests.frameworks.programs import note
@@ -126,10 +126,10 @@ def test_different_paths_of_one_folder_resume(endpoints, tmp_path):
 
 def test_files_that_another_node_uploads_later_do_not_cost_the_checkpoint(endpoints, tmp_path):
     def with_write_back_cache():
-        write = manifest.write_file
+        write = storage.write_file
         cached = {}
         if os.environ["RANK"] == "1":
-            manifest.write_file = cached.__setitem__
+            storage.write_file = cached.__setitem__
         counting(total=1)
         for path, data in cached.items():
             write(path, data)

@@ -33,7 +33,7 @@ from raftkv.torch._loop.training import TrainingRun, training_run
 from raftkv.torch._loop.verified_state import VerifiedState, check_support, has_all_ranks, use_device_of
 from raftkv.torch._survival.loop_survivors import Restored, survivors_of_loop
 from raftkv.torch._survival.survivors import end_survivors
-from raftkv.training import manifest
+from raftkv.training import manifest, storage
 from raftkv.training.batches import Batching
 from raftkv.training.manifest import Manifest, Progress
 from raftkv.training.resume import free_location
@@ -232,7 +232,7 @@ class CustomLoop:
 
     def _rotate_scattered(self, location: str) -> None:
         """The latest parts stay, because a user can copy them into one folder."""
-        if self._options.keep is not None and not manifest.is_url(location):
+        if self._options.keep is not None and not storage.is_url(location):
             self._scattered.append(location)
             if len(self._scattered) > self._options.keep:
                 manifest.remove(self._scattered.pop(0))
@@ -295,6 +295,6 @@ def _finish_write(write: Callable[[], object], location: str) -> None:
         with reporting_free_space(location):
             write()
     except dcp.CheckpointException:
-        if world_rank() == 0 and not manifest.is_url(location):
+        if world_rank() == 0 and not storage.is_url(location):
             manifest.remove(location)
         raise

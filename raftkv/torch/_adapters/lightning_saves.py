@@ -24,7 +24,7 @@ from raftkv.torch._loop.records import record_checkpoint
 from raftkv.torch._loop.training import TrainingRun
 from raftkv.torch._survival.finished_step import WeightSample, sampled_parameters
 from raftkv.torch._survival.survivors import Survivor
-from raftkv.training import manifest
+from raftkv.training import manifest, storage
 from raftkv.training.manifest import Manifest, Progress
 
 _DELAYED_HOOKS = ("on_train_batch_end", "on_validation_end")
@@ -93,7 +93,7 @@ class Recorder:
         self._trained = WeightSample(self._parameters)
         while self._unsettled:
             saved, weights = self._unsettled.pop(0)
-            is_moved = self._async is None and self._run.saves.writes and not manifest.exists(saved.location)
+            is_moved = self._async is None and self._run.saves.writes and not storage.exists(saved.location)
             were_swapped, is_moved = any_worker(weights.differs_from(self._trained), is_moved)
             if were_swapped:
                 log_once("the job does not resume from checkpoints for which a hook swaps other weights in, such as averages")
@@ -127,7 +127,7 @@ class Recorder:
         return any(group.get("train_mode") is False for each in self._trainer.optimizers for group in each.param_groups)
 
     def _has_other_than(self, saved: Manifest) -> bool:
-        return any(each.location != saved.location and manifest.exists(each.location) for each in self._run.saves.checkpoints)
+        return any(each.location != saved.location and storage.exists(each.location) for each in self._run.saves.checkpoints)
 
     def _record(self, saved: Manifest) -> None:
         saves = self._run.saves

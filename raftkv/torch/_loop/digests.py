@@ -42,7 +42,7 @@ from raftkv.torch._loop.program import log
 from raftkv.torch._loop.state import address_of, is_stateful, moments_of, parts_of, values_of
 from raftkv.torch._loop.tensor_hashes import fingerprints_of, hash_of
 from raftkv.torch._loop.torch_private import has_step_hooks
-from raftkv.training import manifest
+from raftkv.training import storage
 
 FILE = "raftkv-digests.json"
 """In the folder of a checkpoint. The manifest has its checksum, and stays small because each resume reads all manifests."""
@@ -108,7 +108,7 @@ class Digests:
     def read(cls, location: str) -> "Digests | None":
         """Reads those of a checkpoint that is a folder; None: it has none."""
         try:
-            with manifest.open_file(f"{location}/{FILE}") as file:
+            with storage.open_file(f"{location}/{FILE}") as file:
                 return cls.from_json(file.read())
         except FileNotFoundError:
             return None
@@ -129,7 +129,7 @@ class Digests:
 
     def write(self, location: str) -> None:
         """One worker calls this, before the manifest is written."""
-        manifest.write_file(f"{location}/{FILE}", self.to_json().encode())
+        storage.write_file(f"{location}/{FILE}", self.to_json().encode())
 
     def distinct(self, name: str) -> set[str]:
         """The digests that any rank has for an entry."""

@@ -23,7 +23,7 @@ from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.round_end.compat import end_of
 from raftkv.torch._loop.agreement import from_first_worker, world_rank
-from raftkv.training import manifest
+from raftkv.training import storage
 from raftkv.training.fence import Claim, Fence, ManifestFence
 from raftkv.training.manifest import World
 from raftkv.training.resume import Record
@@ -45,7 +45,7 @@ def connect() -> BlockingClient:
 def absolute(location: str | os.PathLike[str]) -> str:
     """A path that does not depend on the working directory; URLs stay as they are."""
     text = os.fspath(location)
-    return text.rstrip("/") if manifest.is_url(text) else os.path.abspath(text)  # noqa: PTH100  # also removes ".."
+    return text.rstrip("/") if storage.is_url(text) else os.path.abspath(text)  # noqa: PTH100  # also removes ".."
 
 
 def log(text: str, *, on_any_worker: bool = False) -> None:

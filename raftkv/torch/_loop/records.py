@@ -10,7 +10,7 @@ from raftkv.errors import ConfigError, JobNotFoundError
 from raftkv.torch._loop.agreement import any_worker, from_first_worker
 from raftkv.torch._loop.digests import way_out
 from raftkv.torch._loop.program import log_once, this_program
-from raftkv.training import manifest
+from raftkv.training import manifest, storage
 from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress
 from raftkv.training.resume import RESUME_FROM, Choice, Record, Training, choose, choose_from_other_job, warning_about
 
@@ -77,13 +77,13 @@ def find_checkpoint(
             return choice, False
         known = [each.location for each in choice.others]
         described = [*known, *(each.location for each in choice.refused)]
-        found = (path for each in patterns for path in manifest.matches(training.folder, each))
+        found = (path for each in patterns for path in storage.matches(training.folder, each))
         unknown = [path for path in found if not _is_below(path, described)]
         choice.messages += filter(None, [warning_about(training, choice.others, unknown)])
         return choice, bool(known or unknown)
 
     choice, shared = from_first_worker(decide, group)
-    if choice.usable and not manifest.exists((saved := choice.usable[0]).location):
+    if choice.usable and not storage.exists((saved := choice.usable[0]).location):
         raise ConfigError(
             f"the checkpoint of step {saved.step} is not at {saved.location}: all nodes need the same file system"
         )

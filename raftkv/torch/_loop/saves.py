@@ -10,7 +10,7 @@ from raftkv.errors import RoundOverError
 from raftkv.torch._loop.agreement import any_worker, from_all_workers, world_rank
 from raftkv.torch._loop.program import Program
 from raftkv.torch._loop.records import ANNOUNCE_WAIT_S
-from raftkv.training import manifest
+from raftkv.training import manifest, storage
 from raftkv.training.manifest import ACCEPTED, OFFERED, START, Manifest, Progress
 from raftkv.training.resume import Choice, Training, manifests_in
 
@@ -200,7 +200,7 @@ class Saves:
 
     def _may_delete(self, saved: Manifest) -> bool:
         inside = saved.location.startswith(f"{self.training.folder}/")
-        return bool(saved.survivor) or (inside and not manifest.is_url(saved.location) and not _is_copy_of_unfinished(saved))
+        return bool(saved.survivor) or (inside and not storage.is_url(saved.location) and not _is_copy_of_unfinished(saved))
 
     def amend(self, index: int = 0, /, **changes: Any) -> None:
         """Changes the manifest of one of the `checkpoints`, if this job has written it."""
@@ -211,14 +211,14 @@ class Saves:
             and changed != saved
             and saved.serial
             and saved.job == self.training.job
-            and manifest.exists(saved.location)
+            and storage.exists(saved.location)
         ):
             changed.write()
 
     def accept_changes(self) -> None:
         """What the program has changed in the latest checkpoint until now is no damage. A collective call."""
         any_worker(False)  # waits until all have written
-        if self.writes and self.checkpoints and manifest.exists(location := self.checkpoints[0].location):
+        if self.writes and self.checkpoints and storage.exists(location := self.checkpoints[0].location):
             self.amend(files=manifest.summarize(location))
 
     def own_subfolder(self) -> str:

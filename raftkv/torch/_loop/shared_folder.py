@@ -10,7 +10,7 @@ from torch.distributed.checkpoint import CheckpointException
 
 from raftkv.torch._loop.agreement import from_all_workers, is_peer_failure, world_rank
 from raftkv.torch._loop.program import log
-from raftkv.training import manifest
+from raftkv.training import manifest, storage
 
 REMEDY = (
     "All workers need the same folder on a shared file system. If its name has the time, choose it on rank 0 and broadcast it"
@@ -21,7 +21,7 @@ def warn_unless_shared(folder: str) -> None:
     """Different paths may lead to one folder, so a temporary file decides. A collective call."""
     probes = from_all_workers(folder, _write_probe)
     for name in probes:
-        other = "" if manifest.exists_now(f"{folder}/{name}") else f"rank {world_rank()} has {folder}"
+        other = "" if storage.exists_now(f"{folder}/{name}") else f"rank {world_rank()} has {folder}"
         others = from_all_workers(other, lambda everyone: [*filter(None, everyone)][:1])
         if world_rank() == 0:
             manifest.remove(f"{folder}/{name}")
@@ -34,7 +34,7 @@ def _write_probe(folders: list[str]) -> list[str]:
     if len(set(folders)) > 1:
         name = f".raftkv-probe-{uuid.uuid4().hex}"
         with suppress(OSError):
-            manifest.write_file(f"{folders[0]}/{name}", b"")
+            storage.write_file(f"{folders[0]}/{name}", b"")
             return [name]
     return []
 
@@ -47,7 +47,7 @@ def has_all_parts(location: str, names: list[str]) -> bool:
 
     def check(everyone: list[tuple[str, list[str]]]) -> bool:
         for rank, (theirs, parts) in enumerate(everyone):
-            if theirs != location and not all(manifest.exists_now(f"{location}/{each}") for each in parts):
+            if theirs != location and not all(storage.exists_now(f"{location}/{each}") for each in parts):
                 log(f"WARNING: {location} is no usable checkpoint: it lacks what rank {rank} writes to {theirs}. {REMEDY}")
                 return False
         return True
@@ -61,7 +61,7 @@ def reporting_free_space(location: str) -> Iterator[None]:
     try:
         yield
     except (Exception, CheckpointException) as error:
-        if not manifest.is_url(location) and not is_peer_failure(error):
+        if not storage.is_url(location) and not is_peer_failure(error):
             with suppress(OSError):
                 folder = next(each for each in Path(location).parents if each.exists())
                 text = f"the save to {location} has failed, with {shutil.disk_usage(folder).free / 1e6:,.1f} MB of free space"

@@ -28,7 +28,7 @@ from raftkv.torch._loop.saves import Saves
 from raftkv.torch._loop.shared_folder import REMEDY
 from raftkv.torch._loop.sizes import SizeReports, whole_batch_sizes
 from raftkv.torch._loop.stops import PlannedStop, PlannedStops
-from raftkv.training import manifest
+from raftkv.training import manifest, storage
 from raftkv.training.manifest import HAS_MANIFEST, Launch, Manifest, Progress
 from raftkv.training.resume import Choice, Record, Training
 
@@ -163,7 +163,7 @@ class TrainingRun:
         failed = from_first_worker(self.saves.unfinished)  # the last call has waited for its background
         lost = {each.location for each in failed}
         self.saves.checkpoints = from_first_worker(
-            lambda: [each for each in last.saves.checkpoints if manifest.exists(each.location) and each.location not in lost]
+            lambda: [each for each in last.saves.checkpoints if storage.exists(each.location) and each.location not in lost]
         )
         if self.saves.checkpoints:
             self.saves.amend(ended="", ended_step=0, stopped_in=None)
@@ -288,7 +288,7 @@ class TrainingRun:
         """Whether the last step has a checkpoint. A collective call."""
         if not self.saves.checkpoints or self.saves.checkpoints[0].step != self.step:
             return False
-        return not any_worker(self.saves.writes and not manifest.exists(self.saves.checkpoints[0].location))[0]
+        return not any_worker(self.saves.writes and not storage.exists(self.saves.checkpoints[0].location))[0]
 
     def saved(self, location: str | os.PathLike[str], progress: Progress) -> None:
         """Records a checkpoint of the last step, once all workers have written their parts. A collective call."""
@@ -334,7 +334,7 @@ class TrainingRun:
             self._advance(max(self.step, self.saves.checkpoints[0].ended_step))
             return
         if self.saves.writes:  # the Trainer may have kept its best checkpoint only
-            self.saves.checkpoints = [each for each in self.saves.checkpoints if manifest.exists(each.location)]
+            self.saves.checkpoints = [each for each in self.saves.checkpoints if storage.exists(each.location)]
         if not self.saves.checkpoints:
             return
         stopped_in = self._program.world if early and not is_final else None

@@ -48,7 +48,7 @@ from raftkv.torch._loop.torch_private import (
     flatten_state_dict,
     save_alone,
 )
-from raftkv.training import manifest
+from raftkv.training import storage
 
 Result = TypeVar("Result")
 
@@ -268,7 +268,7 @@ def _rank_file(rank: int) -> str:
 def _write_rank(location: str, rank: int, drawn: dict[int, States], own: State, marks: Marks, *, values: State) -> None:
     on_gpu = _names_on_gpu(values) if torch.cuda.is_initialized() else []
     torch.save({"generators": drawn, "values": own, "marks": marks, "on_gpu": on_gpu}, content := io.BytesIO())
-    manifest.write_file(f"{location}/{_rank_file(rank)}", content.getvalue())
+    storage.write_file(f"{location}/{_rank_file(rank)}", content.getvalue())
 
 
 def _names_on_gpu(values: State) -> list[str]:
@@ -279,7 +279,7 @@ def _names_on_gpu(values: State) -> list[str]:
 def _read_rank(location: str, rank: int) -> State:
     """Empty if that rank has not saved."""
     try:
-        with manifest.open_file(f"{location}/{_rank_file(rank)}") as file:
+        with storage.open_file(f"{location}/{_rank_file(rank)}") as file:
             content: State = torch.load(file, on_own_device, weights_only=False)  # torch's own files are pickles too
     except FileNotFoundError:
         return {}

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from raftkv.client.jobs.worker import ROUND
-from raftkv.training import manifest
+from raftkv.training import manifest, storage
 from raftkv_chaos.rehearse.mirror import Mirror, absolute, is_below
 from raftkv_chaos.rehearse.trace import Plan
 from raftkv_chaos.rehearse.worker.patches import Arguments, Patches
@@ -113,7 +113,7 @@ class Guard:
 
     def _check_folder(self, folder: str) -> None:
         """The program looks for checkpoints there. The working directory also has its inputs, so only the checkpoints are hidden."""
-        if manifest.is_url(folder):
+        if storage.is_url(folder):
             self._refuse([folder], through_mirror=False)
         path = absolute(folder)
         if self._directory.is_relative_to(path):
