@@ -19,6 +19,7 @@ from functools import partial
 from math import isinf
 from random import Random
 from typing import Any, NamedTuple
+from weakref import WeakMethod
 
 from google.protobuf.message import DecodeError, Message
 
@@ -514,7 +515,7 @@ class CallDispatcher:
         if channel is None:
             channel = self._channels[endpoint] = self._open_channel(endpoint)
             if isinstance(channel, Http2Channel):
-                channel.on_far = partial(self._compare_distances, endpoint)
+                channel.on_far = partial(_call_if_alive, WeakMethod(self._compare_distances), endpoint)
             self._close_former_addresses()
         return channel
 
@@ -542,3 +543,9 @@ class CallDispatcher:
             self.kind = ServerKind.RAFTKV
         elif result.code == Code.OK:
             self.kind = ServerKind.OTHER
+
+
+def _call_if_alive(method: WeakMethod[Callable[[ServerAddress], None]], endpoint: ServerAddress) -> None:
+    """The event loop refers to each open channel. If that referred to its dispatcher, a dropped client would never be closed."""
+    if (alive := method()) is not None:
+        alive(endpoint)
