@@ -53,12 +53,12 @@ def by_revision(events: Iterable[kv.Event]) -> Iterator[tuple[int, list[KeyChang
         yield revision, [KeyChange(event.kv.key, event.kv if event.type == kv.Event.PUT else None) for event in group]
 
 
-def split_changes(changes: Sequence[KeyChange]) -> Iterator[list[KeyChange]]:
-    """Splits changes into transactions within the limits. A single change may exceed MAX_BYTES."""
+def split_changes(changes: Sequence[KeyChange], *, guarded: bool = False) -> Iterator[list[KeyChange]]:
+    """Splits changes into transactions within the limits. A single change may exceed MAX_BYTES. `guarded`: a compare repeats each key."""
     portion: list[KeyChange] = []
     size = 0
     for change in changes:
-        cost = len(change.key) + (len(change.kv.value) if change.kv is not None else 0)
+        cost = len(change.key) * (2 if guarded else 1) + (len(change.kv.value) if change.kv is not None else 0)
         if portion and (len(portion) == MAX_OPERATIONS or size + cost > MAX_BYTES):
             yield portion
             portion, size = [], 0

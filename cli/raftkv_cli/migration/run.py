@@ -10,12 +10,13 @@ import click
 
 from raftkv.client import Client, Watch
 from raftkv.errors import CompactedError, RequestError
-from raftkv.pb import rpc
+from raftkv.pb import kv, rpc
+from raftkv_cli.formats.terminal import echo
 from raftkv_cli.migration import MARKER
 from raftkv_cli.migration.leases import LeaseMirror
 from raftkv_cli.migration.plan import KeyChange, KeyRevisions, by_revision, put_order
 from raftkv_cli.migration.source import PAGE_KEYS, TOO_MUCH, SourceCluster
-from raftkv_cli.migration.target import TargetCluster
+from raftkv_cli.migration.target import TargetCluster, changed_by_client
 
 STEPS_AT_ONCE = 256
 """Number of revisions whose values are read at once while copying."""
@@ -53,8 +54,9 @@ class Migration:
         async with asyncio.TaskGroup() as tasks:
             leases = tasks.create_task(self._leases.keep())
             with suppress(CompactedError):  # the next steps report it, if they need that revision
-                await self._rewind_to_expired_keys()
+                await self._resume()
             copied = await self._copy()
+            self._target.drop_guards()
             following(copied)
             revision = await self._follow(cut_over)
             leases.cancel()
@@ -65,9 +67,10 @@ class Migration:
         end = await SourceCluster(self._target.client).now()
         return MigrationResult(keys, revision, end.revision, self._leases.count)
 
-    async def _rewind_to_expired_keys(self) -> None:
+    async def _resume(self) -> None:
         """Copies of leases expire during an interruption, with their keys. Putting only those again would move a lock's holder
-        behind its waiters, so the copy goes back to the creation of the first expired key.
+        behind its waiters, so the copy goes back to the creation of the first expired key. The keys that it will delete or
+        overwrite are checked first.
         """
         progress = self._target.progress
         if not progress.at:
@@ -78,18 +81,47 @@ class Migration:
         keys = await self._source.keys(snapshot)
         present = {each.key for each in await SourceCluster(self._target.client).keys(0)}
         missing = [each for each in keys if each.key not in present and each.create_revision <= progress.at]
-        first = await self._first_with_lease(missing, snapshot)  # a client has deleted the others, which the comparison reports
+        first = await self._first_expired(missing, snapshot)
+        at = progress.at if first is None else first.create_revision - 1
+        rewritten = [each for each in keys if each.mod_revision > at]
+        self._target.guard([each.key for each in rewritten], {})
+        copied = [each for each in rewritten if each.key in present or each.create_revision <= progress.at]
+        for start in range(0, len(copied), STEPS_AT_ONCE):
+            await self._check_copies([each.key for each in copied[start : start + STEPS_AT_ONCE]], snapshot)
         if first is not None:
-            later = [each.key for each in keys if each.create_revision >= first and each.key in present]
-            await self._target.rewind(later, snapshot=snapshot, at=first - 1)
+            later = [each for each in copied if each.create_revision > at and each.key in present]
+            echo(
+                f"Key {first.key!r} has expired in the new cluster. Deleting the copies of {len(later)} keys that the old cluster "
+                f"has created since revision {first.create_revision}, to copy them again in order",
+                err=True,
+            )
+            await self._target.rewind(later, snapshot=snapshot, at=at)
 
-    async def _first_with_lease(self, keys: list[KeyRevisions], revision: int) -> int | None:
-        """The lowest create revision of those keys that have a lease."""
-        for each in sorted(keys, key=lambda each: each.create_revision):
-            values = await self._source.values([each.key], revision)
-            if values[each.key].lease:
-                return each.create_revision
+    async def _first_expired(self, missing: list[KeyRevisions], revision: int) -> KeyRevisions | None:
+        """The oldest of the keys that had a lease, and that the old cluster has not deleted since."""
+        missing = sorted(missing, key=lambda each: each.create_revision)
+        for start in range(0, len(missing), STEPS_AT_ONCE):
+            some = {each.key: each for each in missing[start : start + STEPS_AT_ONCE]}
+            then, now = await self._source.values(list(some), revision), await self._source.values(list(some), 0)
+            for key, each in some.items():
+                if then[key].lease and key in now and now[key].create_revision == each.create_revision:
+                    return each
         return None
+
+    async def _check_copies(self, keys: list[bytes], snapshot: int) -> None:
+        """Raises click.ClickException if a client has changed one of these keys in the new cluster, and guards them from now on.
+
+        The revision after `snapshot` may be applied in part. A client's write is not lost if the old cluster has it too.
+        """
+        copies = await SourceCluster(self._target.client).values(keys, 0)
+        latest = (await self._source.now()).revision
+        changed = keys
+        for revision in (snapshot, min(snapshot + 1, latest), latest):
+            originals = await self._source.values(changed, revision)
+            changed = [key for key in changed if not _is_copy(copies.get(key), originals.get(key))]
+        if changed:
+            raise changed_by_client(changed[0])
+        self._target.guard(keys, copies)
 
     async def _copy(self) -> int:
         """Copies the keys as of the snapshot revision; returns their number."""
@@ -165,6 +197,13 @@ class Migration:
                 f"the clusters differ at key {late.kvs[0].key!r}: a client still writes to the old cluster. Stop it, and run this "
                 "command again"
             )
+
+
+def _is_copy(copy: kv.KeyValue | None, original: kv.KeyValue | None) -> bool:
+    """None: the key does not exist. A copy may have expired, and it has no lease if the original's had ended."""
+    if copy is None:
+        return original is None or bool(original.lease)
+    return original is not None and copy.value == original.value and copy.lease in {original.lease, 0}
 
 
 async def _first_of(event: asyncio.Event, task: "asyncio.Task[None]") -> None:
