@@ -136,6 +136,7 @@ def _methods(node: Node, config: ServerConfig, max_connections: int) -> list[Rpc
         lighthouse=node.pending_quorum_calls,
         rng=node.rng,
         max_connections=max_connections,
+        leader_ahead_s=node.probes.leader_ahead_s,
     )
 
 

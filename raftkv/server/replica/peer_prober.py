@@ -72,6 +72,11 @@ class PeerProber:
             response = replica.peer_rpc.call(member, PeerMethod.PROBE, b"", TIMEOUT_S)
             response.add_done_callback(partial(self._answered, member, self._clock.now(), self._unix_time()))
 
+    def leader_ahead_s(self) -> float:
+        """The offset of the leader's clock from this node's; 0 on the leader, and if it is unknown."""
+        probe = self.last.get(self._replica.leader)
+        return 0.0 if probe is None else probe.clock_ahead_s
+
     def reaches_quorum(self) -> bool:
         """Whether the voters that have responded recently form a quorum with this node."""
         recent = self._clock.now() - TIMEOUT_S

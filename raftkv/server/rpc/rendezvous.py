@@ -23,6 +23,7 @@ from raftkv.server.replica.leader.job_timers import known_rules, rules_entry
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.checkpoint_reads import CheckpointReads
+from raftkv.server.rpc.job_ends import JobEnds
 from raftkv.server.rpc.job_limits import limits_warning
 from raftkv.server.rpc.job_subscribers import JobSubscribers
 from raftkv.server.rpc.leader_monitor import LeaderMonitor
@@ -63,7 +64,14 @@ class RendezvousService:
     """The gRPC service."""
 
     def __init__(
-        self, replica: Replica, quota: BackendQuota, authorizer: Authorizer, *, election_timeout_s: float, max_connections: int
+        self,
+        replica: Replica,
+        quota: BackendQuota,
+        authorizer: Authorizer,
+        *,
+        election_timeout_s: float,
+        max_connections: int,
+        leader_ahead_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self._max_connections = max_connections
         self._replica = replica
@@ -71,7 +79,8 @@ class RendezvousService:
         self._authorizer = authorizer
         self._rendezvous = replica.machine.rendezvous
         self._subscribers = JobSubscribers(self._status)
-        self._rendezvous.observer = self._subscribers
+        self._ends = JobEnds(self._rendezvous.jobs, self._subscribers, replica.clock, unix_time, leader_ahead_s)
+        self._rendezvous.observer = self._ends
         self._checkpoint_reads = CheckpointReads(self._rendezvous)
         self._rejoins = Rejoins(replica, self._response)
         self._reports = NodeReportBatcher(replica, self._response)
@@ -300,7 +309,7 @@ class RendezvousService:
             job = self._rendezvous.jobs.get(request.job)
             if job is None:
                 return pb.HistoryResponse(header=self._header())
-            response = pb.HistoryResponse(header=self._header(), closed_seconds=_closed_seconds(job))
+            response = pb.HistoryResponse(header=self._header(), closed_seconds=self._ends.closed_seconds(job))
             nodes, similar = self._attendance_of(job)
             response.MergeFrom(nodes)
             response.without_steps = not job.progress.has_steps
@@ -394,10 +403,6 @@ class RendezvousService:
             if node:
                 status += node_status(job, node).SerializeToString()
         return self._replica.encoded_header(self._replica.store.revision) + bytes_field(_STANDING, status)
-
-
-def _closed_seconds(job: Job) -> float:
-    return max(0.001, unix_time() - job.progress.closed_at_ms / 1000) if job.progress.closed_at_ms else 0.0
 
 
 @lru_cache(maxsize=256)

@@ -1,5 +1,6 @@
 """All gRPC services of a node."""
 
+from collections.abc import Callable
 from random import Random
 
 from raftkv.server.replica.backend_quota import BackendQuota
@@ -42,6 +43,7 @@ def services(
     lighthouse: PendingQuorumCalls,
     rng: Random,
     max_connections: int = 10_000,
+    leader_ahead_s: Callable[[], float] = lambda: 0.0,
 ) -> list[RpcMethod]:
     """Returns all methods, wrapped in the interceptors."""
     authorizer = authentication.authorizer
@@ -63,7 +65,12 @@ def services(
         *UpdatesService(replica, quota, limits).methods(),
         *LeaseService(replica, quota, authorizer, election_timeout_s=watch.election_timeout_s, rng=rng).methods(),
         *RendezvousService(
-            replica, quota, authorizer, election_timeout_s=watch.election_timeout_s, max_connections=max_connections
+            replica,
+            quota,
+            authorizer,
+            election_timeout_s=watch.election_timeout_s,
+            max_connections=max_connections,
+            leader_ahead_s=leader_ahead_s,
         ).methods(),
         *JobStepsService(replica, authorizer).methods(),
         *LighthouseService(lighthouse, authorizer).methods(),
