@@ -1,12 +1,15 @@
 """Reads and writes the files of checkpoints. Locations are paths or URLs. URLs need fsspec, which torch brings."""
 
+import errno
 import glob
 import os
 import posixpath
 import re
+import time
 import uuid
+from contextlib import suppress
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, cast
 
 _TRANSIENT = re.compile(
     r"""
@@ -17,6 +20,15 @@ _TRANSIENT = re.compile(
     """,
     re.VERBOSE,
 )
+_UNSUPPORTED = {errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP}
+_MOUNT_OPTIONS = "raftkv must replace this file. With Mountpoint for Amazon S3, mount with --allow-overwrite and --allow-delete"
+_OVERWRITE_RETRY_DELAYS_S = (0.01, 0.1, 0.3, 0.6)
+"""Mountpoint rejects an overwrite while the file has a reader, and up to version 1.21 also for a moment after each close."""
+_SMALL_FILE_BYTES = 1024 * 1024
+"""Up to this size, one request for the whole file is cheaper than one for each end."""
+
+_in_place_devices: set[int] = set()
+"""The file systems that neither rename nor delete, so that each further temporary file would stay."""
 
 
 def is_url(location: str) -> bool:
@@ -56,27 +68,77 @@ def is_transient(name: str) -> bool:
 
 
 def write_file(path: str, data: bytes) -> None:
-    """Replaces a file atomically."""
+    """Replaces a file atomically, or in place if the file system has no rename. In a bucket, that is atomic too."""
     if is_url(path):
         remote(path).pipe_file(path, data)
         return
+    target = Path(path)
+    target.parent.mkdir(parents=True, exist_ok=True)
+    if _in_place_devices and target.parent.stat().st_dev in _in_place_devices:
+        _write_in_place(target, data)
+        return
     temporary = Path(f"{path}.{uuid.uuid4().hex}.tmp")
-    temporary.parent.mkdir(parents=True, exist_ok=True)
     try:
-        with temporary.open("wb") as file:
-            file.write(data)
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(path)
+        _write(temporary, data)
+        if _rename_if_supported(temporary, target):
+            return
     except BaseException:
-        temporary.unlink(missing_ok=True)
+        with suppress(OSError):
+            temporary.unlink()
         raise
+    try:
+        temporary.unlink(missing_ok=True)
+    except OSError:
+        _in_place_devices.add(target.parent.stat().st_dev)
+    _write_in_place(target, data)
+
+
+def _write(path: Path, data: bytes) -> None:
+    with path.open("wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+
+
+def _rename_if_supported(source: Path, target: Path) -> bool:
+    try:
+        source.replace(target)
+    except FileExistsError as error:
+        raise FileExistsError(error.errno, f"{error.strerror}. {_MOUNT_OPTIONS}", str(target)) from None
+    except OSError as error:
+        if error.errno in _UNSUPPORTED:
+            return False
+        raise
+    return True
+
+
+def _write_in_place(path: Path, data: bytes) -> None:
+    for delay_s in _OVERWRITE_RETRY_DELAYS_S:
+        with suppress(PermissionError):
+            _write(path, data)
+            return
+        time.sleep(delay_s)
+    try:
+        _write(path, data)
+    except PermissionError as error:
+        raise PermissionError(error.errno, f"{error.strerror}. {_MOUNT_OPTIONS}", str(path)) from None
 
 
 def open_file(path: str) -> IO[bytes]:
     """For reading."""
     file: IO[bytes] = remote(path).open(path, "rb") if is_url(path) else Path(path).open("rb")  # noqa: SIM115  # the caller closes it
     return file
+
+
+def open_ends(path: str) -> IO[bytes]:
+    """For a few reads at the ends of a file. It turns off fsspec's read-ahead, which is 50 MiB with s3fs."""
+    file: Any = open_file(path)  # not every file system takes `cache_type`
+    if getattr(file, "cache", None) is not None:
+        from fsspec.caching import BaseCache, BytesCache, ReadAheadCache  # noqa: PLC0415  # only URLs need it
+
+        if isinstance(cache := file.cache, ReadAheadCache | BytesCache) and (cache.size or 0) > _SMALL_FILE_BYTES:
+            file.cache = BaseCache(cache.blocksize, cache.fetcher, cache.size)
+    return cast("IO[bytes]", file)
 
 
 def remote(url: str) -> Any:
