@@ -44,6 +44,21 @@ $(TORCH_VENV)/.frameworks: $(TORCH_VENV)/.done
 	$(TORCH_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile $(FRAMEWORKS)
 	touch $@
 
+# For checkpoints in buckets. s3fs has the version of fsspec in pyproject.toml.
+BUCKETS = aiobotocore==3.11.0 boto3==1.44.23 botocore==1.44.23 flask==3.1.3 flask-cors==6.1.0 mfusepy==3.2.0 'moto[s3]==5.2.7' s3fs==2026.9.0
+DOWNLOAD_RCLONE = apt-get download -qq rclone
+%/.buckets: %/.done
+	command -v fusermount3 >/dev/null || { $(APT_INSTALL) fuse3; }
+	$*/bin/python -m pip install --quiet --disable-pip-version-check --no-compile $(BUCKETS)
+	rm -rf $*/rclone
+ifneq ($(shell command -v micromamba),)
+	$(CONDA_CREATE) "$(abspath $*)/rclone" rclone
+else
+	mkdir $*/rclone
+	cd $*/rclone && { $(DOWNLOAD_RCLONE) || { apt-get update -qq && $(DOWNLOAD_RCLONE); }; } && dpkg -x *.deb . && rm *.deb && ln -s usr/bin bin
+endif
+	touch $@
+
 simulated-gpu: $(TORCH_VENV)/.frameworks  # compiles the simulation into build/, if torch is a CPU build
 	$(TORCH_VENV)/bin/python -m tests.gpu.simulation.build
 

@@ -49,7 +49,7 @@ test-torchft: $(TORCH_VENV)/.frameworks  # torchft's own client and Manager
 
 # These tests fork their workers from a process that uses grpcio, whose fork handlers may crash a child.
 FRAMEWORKS_PYTEST = GRPC_ENABLE_FORK_SUPPORT=0 $(TORCH_PYTEST) --suite frameworks
-test-frameworks: $(TORCH_VENV)/.frameworks  # Hugging Face's Trainer, Lightning and torch.distributed.checkpoint through a job's faults
+test-frameworks: $(TORCH_VENV)/.frameworks $(TORCH_VENV)/.buckets  # Hugging Face's Trainer, Lightning and torch.distributed.checkpoint through a job's faults
 	$(FRAMEWORKS_PYTEST) $(TESTS)
 
 test-jax: $(TORCH_VENV)/.frameworks  # processes of JAX that find each other through the cluster
@@ -59,7 +59,7 @@ test-newest-torch:  # the torch that `pip install '.[torch]'` gives; its environ
 	$(MAKE) test-torch TORCH_VENV=.venv-newest-torch TORCH_VERSION=2.14.1
 
 test-oldest-torch: TORCH_VENV = $(OLDEST_TORCH)
-test-oldest-torch: $(OLDEST_TORCH)/.done  # the same tests on the oldest supported torch, transformers and Lightning; needs micromamba, for conda-forge's small CPU build of torch
+test-oldest-torch: $(OLDEST_TORCH)/.buckets  # the same tests on the oldest supported torch, transformers and Lightning; needs micromamba, for conda-forge's small CPU build of torch
 	$(TORCH_PYTEST) --suite torch $(TESTS)
 	$(FRAMEWORKS_PYTEST) $(TESTS)
 
