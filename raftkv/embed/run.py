@@ -25,6 +25,7 @@ from raftkv.embed import checkpoint_list
 from raftkv.embed.checkpoint_list import CheckpointList
 from raftkv.embed.settings import EmbedSettings
 from raftkv.errors import JobNotFoundError, RequestError, UnimplementedError
+from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.training.manifest import HAS_MANIFEST
 
@@ -125,6 +126,7 @@ class Runs:
             return
         if listed or not await self._needs_record():
             await self.job.remove()
+            log_line(f"removed an earlier run's record of job {self._settings.job}; its checkpoint files are kept")
             return
         if status.phase != pb.CLOSED:
             await self.job.close("its run has ended")  # ends the exclusions; reopening resets the limits

@@ -119,6 +119,8 @@ def backup(cli: CliContext, /, *, directory: Path, keep: int) -> None:
             old.unlink(missing_ok=True)
         except OSError as error:
             click.echo(f"Warning: cannot delete {old}: {error.strerror}", err=True)
+        else:
+            click.echo(f"Deleted {old} (--keep {keep})", err=True)
 
 
 class _Confirmation(NamedTuple):

@@ -3,6 +3,8 @@
 import asyncio
 from collections.abc import Callable, Mapping
 
+import structlog
+
 from raftkv import __version__
 from raftkv.clock import unix_time
 from raftkv.config import ServerConfig
@@ -22,9 +24,12 @@ from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.authentication import authentication
 from raftkv.server.rpc.health import HealthService
 from raftkv.server.rpc.quota_limiter import QuotaLimiter
+from raftkv.server.state.jobs import Job
 from raftkv.server.storage.identity import Identity, read_directory_ids, write_directory_ids
 from raftkv.server.storage.rocks import RocksEngine
 from raftkv.tls import ClientTLS, ServerTLS
+
+log = structlog.get_logger(__name__)
 
 
 class Node:
@@ -54,6 +59,7 @@ class Node:
         self.jobs = JobTimers(
             replica, clock, loop, unix_time, max_jobs=config.max_jobs, is_disconnected=self.leases.is_disconnected
         )
+        replica.machine.rendezvous.on_dropped = _log_dropped_job
         self.lighthouse = QuorumCoordinator(replica, clock, loop, unix_time)
         self.pending_quorum_calls = PendingQuorumCalls(replica, clock, loop)
         self.lag = LoopLag()
@@ -82,6 +88,11 @@ class Node:
         ):
             part.stop()
         self.replica.stop()
+
+
+def _log_dropped_job(job: Job, reason: str) -> None:
+    checkpoints = len(job.checkpoints.complete)
+    (log.warning if checkpoints else log.info)("job removed", job=job.name, reason=reason, checkpoint_records=checkpoints)
 
 
 def _peers(

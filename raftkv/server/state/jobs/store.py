@@ -74,6 +74,8 @@ class JobStore:
         self.observer: JobObserver = _NoObserver()
         self.on_moved: Callable[[Job], None] = lambda _: None
         """Called when the status of a job has changed for all of its nodes. It must not change replicated state."""
+        self.on_dropped: Callable[[Job, str], None] = lambda _job, _reason: None
+        """Called before a job is removed without a request, with the reason. It must not change replicated state."""
         self.rules = JobRules(max_jobs=rules.MAX_JOBS)
 
     # --- queries ---------------------------------------------------------------------------------------------------
@@ -209,6 +211,7 @@ class JobStore:
         unneeded = yield from retention.least_needed(self._jobs.values())
         if unneeded is None or not self.rules.version:
             raise TooManyJobsError
+        self.on_dropped(unneeded, "a new job exceeds --max-jobs")
         events: Sequence[Event] = ()
         if self.rules.version >= 4:
             events = yield from self._writer.empty_job(unneeded.name)
@@ -221,6 +224,7 @@ class JobStore:
             raise LeaseNotFoundError
         if self._jobs[request.job].nodes.members:  # they may not have seen their outcome yet
             raise JobInUseError
+        self.on_dropped(self._jobs[request.job], "another run uses its id")
         _, events = yield from self._remove_in_slices(pb.RemoveRequest(job=request.job))
         response, later = self._change("join", request)
         return response, [*events, *later]
@@ -361,6 +365,7 @@ class JobStore:
         events: Sequence[Event] = ()
         drop = next((timer for timer in request.timers if timer.kind == pb.JobTimer.DROP), None)
         if drop is not None and self.groups.may_drop(drop.job, drop.number):
+            self.on_dropped(self._jobs[drop.job], "too many closed jobs")
             _, events = yield from self._remove_in_slices(pb.RemoveRequest(job=drop.job))
         for measured in request.goodputs:
             if (job := self._jobs.get(measured.job)) is not None:
@@ -399,6 +404,7 @@ class JobStore:
             self.groups.update(job)
         if self.rules.version < 4 and any(job.rounds.phase == CLOSED for job in kept):
             for job in self.groups.surplus():
+                self.on_dropped(job, "too many closed jobs")
                 self._delete(job)
 
     # --- restoring ------------------------------------------------------------------------------------------------

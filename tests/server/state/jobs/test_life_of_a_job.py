@@ -234,6 +234,17 @@ def test_checkpoints_outlast_jobs_that_have_none():
     assert (len(jobs.rendezvous.jobs), latest(jobs)[0]) == (MAX_CLOSED_JOBS + 1, 5)
 
 
+def test_the_eviction_of_a_job_is_reported_with_its_checkpoints():
+    jobs, dropped = running(), []
+    jobs.rendezvous.on_dropped = lambda job, reason: dropped.append((job.name, job.checkpoints.steps(), reason))
+    jobs.set_rules(max_jobs=1)
+    announce(jobs, "ab", 5)
+    jobs.change(close=pb.CloseRequest(job=JOB))
+    jobs.die("a", "b")
+    begin(jobs, "new")
+    assert dropped == [(JOB, [5], "a new job exceeds --max-jobs")]
+
+
 def test_at_the_limit_abandoned_jobs_make_room_but_not_one_that_can_be_resumed():
     jobs = running()
     jobs.set_rules(max_jobs=2)
