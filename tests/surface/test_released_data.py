@@ -64,6 +64,8 @@ def test_data_backups_and_metrics_of_a_release(release, tmp_path):
 
         assert restart(current) == written
         assert metrics - metrics_of(node) == set()
+        if release.name.startswith("bf498e7b"):  # the manual allows this downgrade
+            assert restart(old) == written
 
         node.kill()
         shutil.rmtree(node.data)
