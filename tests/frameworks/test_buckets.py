@@ -138,6 +138,17 @@ def test_nodes_with_mounts_of_their_own_resume_bit_for_bit(endpoints, tmp_path, 
         check_resumed(job.run(2), program, 4)
 
 
+@needs_fuse
+@needs_namespaces
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("program", ["loop", "transformers", "lightning"])
+def test_an_immediate_restart_waits_for_the_uploads_of_other_nodes(endpoints, tmp_path, mount, check_resumed, program):
+    job = Job(endpoints, tmp_path, at_one_path, framework=program)
+    with mount("mount-0", "a", "5s"), mount("mount-1", "b", "5s"):
+        job.run(2, crash=5)
+        check_resumed(job.run(2, variables={"RAFTKV_STORAGE_TIMEOUT": "60"}), program, 4)
+
+
 # --- Mountpoint
 
 
@@ -164,6 +175,8 @@ def test_a_save_names_the_options_that_mountpoint_needs(endpoints, tmp_path):
 
 @pytest.mark.parametrize("program", ["loop", pytest.param("lightning", marks=pytest.mark.exhaustive)])
 def test_a_training_resumes_bit_for_bit_from_s3(endpoints, tmp_path, s3, check_resumed, program):
+    if program == "loop" and torch.__version__ < "2.7":
+        pytest.xfail("torch calls fsync on the files of s3fs, which have no descriptor")
     job = Job(endpoints, tmp_path, program, folders=[f"s3://bucket/{tmp_path.name}"], **SIX_STEPS)
     job.run(2, crash=5, variables=s3)
     check_resumed(job.run(2, variables=s3), program, 4)
