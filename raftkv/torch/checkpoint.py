@@ -37,8 +37,9 @@ from raftkv.torch._loop.state import (
     for_saving,
 )
 from raftkv.torch._loop.training import log_choice
-from raftkv.torch._loop.verified_state import VerifiedState, check_support, has_all_ranks, is_together, use_device_of
+from raftkv.torch._loop.verified_state import VerifiedState, check_support, is_together, use_device_of
 from raftkv.torch._survival.survivors import write_timeout
+from raftkv.training import storage
 from raftkv.training.batches import Position
 from raftkv.training.manifest import Manifest, Progress
 from raftkv.training.resume import Training, last_serial
@@ -77,8 +78,8 @@ def save(state: State, folder: Folder, step: int, **options: Any) -> str:
     verified = VerifiedState(state, limit_sizes, has_sampler=bool(ELASTIC_SAMPLERS), moved=moved)
     with reporting_free_space(location):
         dcp.save(verified.prepare_save(location, options), checkpoint_id=location, **options)
-    if is_together(options) and options.get("storage_writer") is None and not has_all_ranks(location):
-        return location
+    if is_together(options) and options.get("storage_writer") is None:
+        saved = verified.with_parts(saved)
     if writes:
         saved = replace(saved, serial=last_serial(folder) + 1, diverged=verified.has_diverged)
     together = not options.get("no_dist") and options.get("process_group") is None
@@ -107,7 +108,8 @@ def load(
     """
     if not in_job():
         return 0
-    training = Training(place_from().job, "" if folder is None else absolute(folder), "1", 0)
+    is_shared = options.get("storage_reader") is None
+    training = Training(place_from().job, "" if folder is None else absolute(folder), "1", 0, is_shared=is_shared)
     group = ALONE if options.get("no_dist") else options.get("process_group")
     use_device_of(state)
     check_support(state)
@@ -204,6 +206,8 @@ def steps(  # keywords
             "checkpoint.steps neither loads nor saves, because this is no job. Start it with torchrun --rdzv-backend raftkv"
         )
         return Loop(training, training.alone(total))
+    if keep is not None and storage.is_url(absolute(folder)):
+        log_once(f"WARNING: keep={keep} has no effect on a URL, so all checkpoints stay. Delete old ones yourself")
     remaining = training.in_job(total, every, name, resume_from)
     training.survivors.adopt(remaining)
     return Loop(training, remaining)

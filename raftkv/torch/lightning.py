@@ -272,8 +272,7 @@ class RaftkvCallback(Callback):
                 self._watch_hooks()
         with self._data.returning_to_saved_size():
             self._data.check_schedulers()
-        if not self._has_steps_left():
-            self._run.check_relaunch()
+        self._run.check_relaunch(is_finished=not self._has_steps_left())
         self._run.begin_loop(trainer.global_step)
         self._run.stops.has_replaced_weights = self._changes.enter_context(
             closing(TrainedWeights(trainer.optimizers))

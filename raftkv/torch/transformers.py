@@ -25,13 +25,13 @@ from transformers.trainer_utils import PREFIX_CHECKPOINT_DIR, get_last_checkpoin
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters import transformers_private as private
 from raftkv.torch._adapters.transformers_data import OLDEST, TrainerData
-from raftkv.torch._adapters.transformers_state import has_all_shards, load_and_verify, load_generators, write_digests
+from raftkv.torch._adapters.transformers_state import gather_shards, load_and_verify, load_generators, write_digests
 from raftkv.torch._adapters.transformers_survivor import start_survivor
 from raftkv.torch._adapters.transformers_weights import converting_weights
 from raftkv.torch._loop.agreement import any_worker
 from raftkv.torch._loop.generators import States, get_states, preserved, set_states
 from raftkv.torch._loop.patching import is_older, replaced, unattached
-from raftkv.torch._loop.program import in_job, log
+from raftkv.torch._loop.program import absolute, in_job, log
 from raftkv.torch._loop.shared_folder import reporting_free_space
 from raftkv.torch._loop.state import parts_of
 from raftkv.torch._loop.torch_private import check_for_optimizers, check_for_training
@@ -82,6 +82,7 @@ def attach(
         with training_run(name, resume_from) as run, ExitStack() as changes:
             run.final_stops = final_stops
             run.saves.writes = trainer.args.should_save
+            run.is_shared = not trainer.args.save_on_each_node
             callback = RaftkvCallback(trainer, run, global_batch, timeout_s)
             callback.keep_batch_size = keep_batch_size
             given = dict(zip(("trial", "ignore_keys_for_eval"), args, strict=False)) | options
@@ -219,8 +220,7 @@ class RaftkvCallback(TrainerCallback):
         self._run.note_launch(parts_of([self._trainer.optimizer], Optimizer))
         self._run.begin_loop(state.global_step)
         is_finished = self._run.saves.has_ended_early or state.global_step >= state.max_steps or self._run.is_at_final_stop
-        if is_finished:
-            self._run.check_relaunch()
+        self._run.check_relaunch(is_finished=is_finished)
         weights = TrainedWeights(parts_of([self._trainer.optimizer], Optimizer))
         self._run.stops.has_replaced_weights = self._changes.enter_context(closing(weights)).are_replaced
         if self._resumed is not None and self._resumed.progress.evaluation_due and self._run.saves.checkpoints:
@@ -388,6 +388,8 @@ class RaftkvCallback(TrainerCallback):
         location = f"{self._folder}/{PREFIX_CHECKPOINT_DIR}-{step}"
         is_new = not Path(location).exists()  # otherwise it may be the best checkpoint, or a user's
         self._run.saves.claim_folder()
+        if any(each.location == location for each in self._run.saves.skipped):
+            log(f"overwriting {location}: the resume has skipped it, and its step is trained again")
         with ExitStack() as on_failure, reporting_free_space(location):
             if is_new and private.has_own_save(trainer):  # a mark would create the directory
                 on_failure.callback(self._remove_failed_save, location, step)
@@ -400,8 +402,7 @@ class RaftkvCallback(TrainerCallback):
         any_worker(False)  # waits until all have written
         before_evaluation = self._epoch_end.should_evaluate and not trainer.control.should_training_stop
         progress = replace(self._data.at(step), evaluation_due=self._evaluation_due or before_evaluation)
-        if has_all_shards(trainer, location):
-            self._run.saved(location, progress)
+        self._run.saved(location, progress, gather_shards(trainer, location))
         self._evaluated_since_save = self._epoch_ended_since_save = False
         self._rotation_due = True
         if not self._epoch_end_due:  # otherwise a planned stop may overwrite this checkpoint, so the one before must stay
@@ -415,9 +416,11 @@ class RaftkvCallback(TrainerCallback):
     def _rotate(self) -> None:
         trainer = self._trainer
         self._rotation_due = False
-        if self._run.saves.has_diverged and (trainer.args.save_total_limit or 0) > 0:
-            old = self._run.saves.beyond(trainer.args.save_total_limit)
-            self._run.saves.delete([each for each in old if each.location != trainer.state.best_model_checkpoint])
+        saves, limit = self._run.saves, trainer.args.save_total_limit or 0
+        if limit > 0 and (saves.has_diverged or saves.has_unusable):
+            best = absolute(trainer.state.best_model_checkpoint or "")
+            old = [each for each in saves.beyond(limit) if each.location != best]
+            saves.delete(old, f"it is beyond save_total_limit={limit}")
         elif trainer.args.should_save:
             private.rotate(trainer, self._folder, by_time=not is_older(transformers.__version__, OLDEST))
 
@@ -440,6 +443,7 @@ def _named_checkpoint(location: str | None) -> Manifest | None:
         return None  # the Trainer reports it
     log(f"resuming from {location}, which the program names; save_total_limit also counts the checkpoints that output_dir has")
     workers = len(list(Path(location).glob("rng_state*.pth")))
-    return manifest_of(location) or Manifest(
-        location, TrainerState.load_from_json(path).global_step, progress=Progress(workers)
-    )
+    saved = manifest_of(location)
+    if saved is not None and not saved.unfinished:
+        return saved
+    return Manifest(location, TrainerState.load_from_json(path).global_step, progress=Progress(workers))

@@ -40,6 +40,15 @@ class Claim(NamedTuple):
     """The incarnation of the first worker's agent; empty: unknown."""
 
 
+def has_claims(folder: str, job: str) -> bool:
+    """Whether any world of the job has resumed or begun a save there."""
+    return storage.exists(_path(folder, "claims", job))
+
+
+def _path(folder: str, kind: str, job: str) -> str:
+    return f"{folder}/.raftkv-{kind}-{quote(job, safe='')[:200]}"
+
+
 class Fence:
     """One world's hold on a job's checkpoints in a folder."""
 
@@ -56,9 +65,8 @@ class Fence:
         now: Callable[[], float] = unix_time,
     ) -> None:
         """Writes nothing. `is_of_this_cluster` is called at most once, here; it returns None if it has no evidence."""
-        name = quote(job, safe="")[:200]
-        self._claims_path = f"{folder}/.raftkv-claims-{name}"
-        self._number_path = f"{folder}/.raftkv-world-{name}"
+        self._claims_path = _path(folder, "claims", job)
+        self._number_path = _path(folder, "world", job)
         """The only file that raftkv 0.2 reads and writes."""
         self._has_claimed = False
         self.number = token

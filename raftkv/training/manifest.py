@@ -11,16 +11,20 @@ import glob
 import json
 import os
 import posixpath
+import re
 import shutil
 import zlib
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
 from raftkv.errors import ConfigError
+from raftkv.log_line import log_line
 from raftkv.training import storage
 from raftkv.training.batches import Batching
+from raftkv.training.late_files import DIGESTS, METADATA, SHARD_SUFFIX, TRAINER_STATE, rank_file, shards_of
 
 NAME = "raftkv.json"
 FORMAT = 1
@@ -34,6 +38,8 @@ CHECKED_BYTES = 256 * 1024
 """At each end of a file."""
 _PATTERNS = (f"*.{NAME}", f"*/{NAME}", f"*/*/{NAME}", f"*/checkpoints/*.{NAME}")
 """The last two: a training's own subfolder, and the versions of Lightning's loggers."""
+_EMPTY = "0 00000000"
+"""The summary of an empty file, which a mount may show until its upload ends."""
 _ZIP_START, _ZIP_END, _ZIP_END_BYTES = b"PK\x03\x04", b"PK\x05\x06", 22
 
 
@@ -85,6 +91,8 @@ class Launch:
     hyperparameters: dict[str, str]
     """Of the optimizers, before the load."""
     world: World
+    attempt: int = 0
+    """The scheduler's count of retries."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,6 +152,12 @@ class Manifest:
     """None: unknown, as up to 0.7 and from `checkpoint.save`."""
     followed: bool = False
     """On a training's last checkpoint: whether the program has begun a later training."""
+    late_files: list[str] = field(default_factory=list)
+    """The files of other workers that a load needs, and that the writer of this manifest has not seen."""
+    scattered: bool = False
+    """Whether the workers have saved to different paths, which are not known to be one folder."""
+    follows_save: bool = False
+    """Whether an earlier save of the training is known to have finished."""
 
     def write(self) -> None:
         """Writes the manifest atomically."""
@@ -172,15 +186,55 @@ class Manifest:
         """Whether that is the folder of its training."""
         return os.path.realpath(self.folder) == os.path.realpath(folder)
 
-    def damage(self) -> str:
-        """Describes the damage to the checkpoint's files; empty if they are intact."""
+    @property
+    def is_marked_copy(self) -> bool:
+        """A subclass of the Trainer may copy a checkpoint to another name within its save, and so with the mark."""
+        own_names = rf"checkpoint-{self.step}|step-{self.step:08}-world-[\d-]+"
+        return self.unfinished and not self.survivor and not re.fullmatch(own_names, posixpath.basename(self.location))
+
+    def has_last_file(self) -> bool:
+        """Whether the framework has finished this save, whatever the manifest says."""
+        return any(storage.exists(f"{self.location}/{name}") for name in (METADATA, TRAINER_STATE))
+
+    def completed(self) -> "Manifest":
+        """Drops the mark if all files are there. Only the mark of `checkpoint.steps` has what a resume needs."""
+        if not self.unfinished or self.survivor or self.is_marked_copy or not self.progress.workers:
+            return self
+        names = [METADATA, DIGESTS, *map(rank_file, range(self.progress.workers))]
+        whole = replace(self, unfinished=False, late_files=names)
+        return self if whole.lack(names) or whole.damage() else whole
+
+    def with_files(self) -> "Manifest":
+        """Lists the files that this node sees. Of `late_files` and the shards, it keeps those that have yet to arrive."""
+        files = summarize(self.location)
+        if storage.is_url(self.location) and not self.scattered:  # all nodes see an object once it is written
+            return replace(self, files=files, late_files=[])
+        needed = shards_of(self.location, files) | {name for name in self.late_files if not name.endswith(SHARD_SUFFIX)}
+        late = {name for name in needed if files.get(name, _EMPTY) == _EMPTY}
+        return replace(self, files={name: each for name, each in files.items() if name not in late}, late_files=sorted(late))
+
+    def damage(self, *, is_shared: bool = True) -> str:
+        """Describes the damage to the checkpoint's files; empty if they are intact. `is_shared`: as in `Training`."""
         if not storage.exists(self.location):
             return "it does not exist"
         files = {name: summary for name, summary in self.files.items() if not storage.is_transient(name)}  # 0.8 lists them
-        for name in files or _names(self.location):
+        names = {*(files or _names(self.location))}
+        found = self._first_damage(
+            names, lambda name, path: _compare(_summary(path), files[name]) if files else _truncation(path)
+        )
+        if found or not (is_shared or self.scattered):
+            return found
+        return self.lack({*self.late_files, *shards_of(self.location, names)} - files.keys())
+
+    def lack(self, names: Iterable[str]) -> str:
+        """Describes the first of these files that has not arrived whole; empty: all have."""
+        return self._first_damage(names, lambda _, path: _truncation(path, may_be_empty=False))
+
+    def _first_damage(self, names: Iterable[str], check: Callable[[str, str], str]) -> str:
+        for name in sorted(names):
             path = posixpath.join(self.location, name) if name else self.location
             try:
-                found = _compare(_summary(path), files[name]) if files else _truncation(path)
+                found = check(name, path)
             except FileNotFoundError:
                 found = "is missing"
             if found:
@@ -213,7 +267,8 @@ def read(location: str) -> Manifest | None:
             parts["stopped_in"] = World(**_known(World, content["stopped_in"]))
         if content.get("launch"):
             launch = content["launch"]
-            parts["launch"] = Launch(launch["command"], {**launch["hyperparameters"]}, World(**_known(World, launch["world"])))
+            world = World(**_known(World, launch["world"]))
+            parts["launch"] = Launch(launch["command"], {**launch["hyperparameters"]}, world, int(launch.get("attempt", 0)))
         return Manifest(**_known(Manifest, content) | parts)
     except (KeyError, TypeError, AttributeError) as error:
         raise ValueError(f"not a manifest: {error!r}") from None
@@ -225,20 +280,24 @@ def locations_in(folder: str) -> list[str]:
     return [location for path in manifests if storage.exists(location := path[: -len(NAME) - 1])]
 
 
-def remove_orphans(folder: str) -> None:
-    """Deletes the manifests of files that a framework has deleted."""
+def remove_orphans(folder: str, is_own: Callable[[Manifest], bool] = lambda _: True) -> None:
+    """Deletes the manifests of files that a framework has deleted. The file of another job may still be on its way."""
     for path in storage.matches(folder, f"*.{NAME}"):
-        if not storage.exists(path[: -len(NAME) - 1]):
-            with suppress(OSError):
+        location = path[: -len(NAME) - 1]
+        with suppress(OSError, ValueError, ConfigError):
+            orphan = None if storage.exists(location) else read(location)
+            if orphan is not None and is_own(orphan):
                 storage.remote(path).rm_file(path) if storage.is_url(path) else Path(path).unlink()
 
 
-def remove(location: str) -> None:
-    """Deletes a checkpoint and its manifest, as far as that is possible."""
+def remove(location: str, reason: str = "") -> None:
+    """Deletes a checkpoint and its manifest, as far as that is possible. Only a temporary file needs no `reason` for the log."""
+    with suppress(OSError):
+        if reason and storage.exists(location):
+            log_line(f"deleting {location}: {reason}")
     folder, name = posixpath.split(location)
-    temporary = (
-        [] if storage.is_url(location) else storage.matches(folder, f"{glob.escape(name)}.{NAME}.*.tmp")
-    )  # of a killed writer
+    of_killed_writer = f"{glob.escape(name)}.{NAME}.*.tmp"
+    temporary = [] if storage.is_url(location) else storage.matches(folder, of_killed_writer)
     for path in (location, f"{location}.{NAME}", *temporary):
         with suppress(OSError):
             if storage.is_url(path):
@@ -289,7 +348,7 @@ def _is_whole_zip(path: str) -> bool:
         return False
 
 
-def _truncation(path: str) -> str:
+def _truncation(path: str, *, may_be_empty: bool = True) -> str:
     """For checkpoints without a manifest: torch.save writes zip files, and safetensors begin with the offsets of their tensors."""
     with storage.open_file(path) as file:
         start, size = file.read(8), file.seek(0, os.SEEK_END)
@@ -304,7 +363,8 @@ def _truncation(path: str) -> str:
                 return "is truncated"
             end = max((tensor["data_offsets"][1] for name, tensor in header.items() if name != "__metadata__"), default=0)
             return "" if file.tell() + end <= size else "is truncated"
-    return "is empty" if not size and path.endswith((".ckpt", ".pt", ".pth", ".bin", ".json", ".metadata")) else ""
+    needs_content = not may_be_empty or path.endswith((".ckpt", ".pt", ".pth", ".bin", ".json", ".metadata"))
+    return "is empty" if needs_content and not size else ""
 
 
 # --- names

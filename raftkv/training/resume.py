@@ -11,11 +11,19 @@ A training is identified by its job, its folder, and its name or its number in t
 The first candidate without damage is chosen, but one from which the job has gone back comes last.
 If the job has gone back from all of them to the training's start, none is chosen.
 If there are candidates and all are damaged, the training does not start.
+
+A save that is marked as unfinished may only lack an upload:
+
+    all of its files are there (`Manifest.completed`)           it is a candidate
+    it is recorded, or has the framework's last file            it is skipped, and stays until a later one is complete
+    otherwise                                                   it has failed, and is deleted
+
+Without a usable checkpoint, a marked or scattered save stops the training only if a save is known to have finished.
 """
 
 import os
 import posixpath
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain, count
 
@@ -41,6 +49,8 @@ class Training:
     """Further folders in which the program saves checkpoints."""
     final_stops: bool = False
     """Whether a stop by the program also holds in later runs."""
+    is_shared: bool = True
+    """Whether each worker loads the files of all others from the checkpoint's location. False: as on node-local disks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,8 +67,15 @@ class Record:
 
     def has_refused(self, saved: Manifest) -> bool:
         """Whether it is unfinished, or a survivor's that has come too late. An accepted one is the latest until a world resumes."""
-        is_latest = os.path.realpath(saved.location) == os.path.realpath(self.latest)
-        return saved.unfinished or (saved.survivor == OFFERED and not is_latest)
+        return saved.unfinished or (saved.survivor == OFFERED and not self.is_latest(saved))
+
+    def has(self, saved: Manifest) -> bool:
+        """Whether all workers have finished a save of its step. Up to 0.8, the Trainer's mark lacks `job_step`."""
+        return self.is_latest(saved) or (not saved.survivor and saved.job_step > 0 and saved.job_step in self.steps)
+
+    def is_latest(self, saved: Manifest) -> bool:
+        """Only this identifies a save: a program that skips its finished folds repeats the job's steps."""
+        return os.path.realpath(saved.location) == os.path.realpath(self.latest)
 
     def has_discarded(self, saved: Manifest) -> bool:
         """A record also lacks the checkpoints from before it was created, and the oldest ones."""
@@ -79,32 +96,47 @@ class Choice:
     """The checkpoints of other jobs and trainings in the folder."""
     messages: list[str] = field(default_factory=list)
     refused: list[Manifest] = field(default_factory=list)
-    """The training's checkpoints that `Record.has_refused`."""
+    """The training's saves that have failed."""
+    skipped: list[Manifest] = field(default_factory=list)
+    """Those that are unusable, but whose files may yet arrive."""
+    completed: list[Manifest] = field(default_factory=list)
+    """Those that are whole, although their stored manifests are still marked as unfinished."""
+    awaited: str = ""
+    """What is wrong with a checkpoint that would be a better choice; empty: there is none."""
     abandoned: list[Manifest] = field(default_factory=list)
     """Those from which the job has gone back to the training's start, while it has no later one."""
 
 
+class NoIntactCheckpointError(ConfigError):
+    """A training has saved, and cannot resume."""
+
+
 def choose(training: Training, record: Record, is_of_this_run: Callable[[World], bool] = lambda _: True) -> Choice:
-    """Raises ConfigError if the training has checkpoints and none is intact.
+    """Raises NoIntactCheckpointError.
 
     A stop by the program is taken back unless its world `is_of_this_run`, and the cluster has kept its record since.
     """
     folders = [training.folder, *training.other_folders] if training.folder else []
     nearby, unreadable = _read_all(folders, record.latest)
+    marked = {each.location for each in nearby if each.unfinished and each.job == training.job}
+    nearby = [replace(each, announced=record.has(each)).completed() if each.location in marked else each for each in nearby]
     revocable = [] if training.final_stops else [each for each in nearby if each.job == training.job]
-    stops = [each for each in revocable if _has_fallen(each, record, is_of_this_run)]
-    nearby = [replace(each, ended="", ended_step=0, stopped_in=None) if each in stops else each for each in nearby]
+    stops = {each.location for each in revocable if _has_fallen(each, record, is_of_this_run)}
+    nearby = [replace(each, ended="", ended_step=0, stopped_in=None) if each.location in stops else each for each in nearby]
     own = _own(training, nearby, record)
     choice = Choice(serial=max((each.serial for each in own), default=0))
-    choice.others = [each for each in nearby if each not in own and each.is_in(training.folder)]
-    choice.refused = [each for each in own if record.has_refused(each)]
-    counting = (each for each in own if not record.has_discarded(each) and each not in choice.refused)
+    choice.others = [each for each in without(nearby, own) if each.is_in(training.folder)]
+    choice.completed = [each for each in own if each.location in marked and not each.unfinished]
+    refused = [each for each in own if record.has_refused(each)]
+    choice.skipped = [each for each in refused if _may_be_whole(each, record)]
+    choice.refused = without(refused, choice.skipped)
+    counting = (each for each in without(own, refused) if not record.has_discarded(each))
     candidates = sorted(counting, key=lambda each: (each.rejected, -each.serial))
     if candidates and all(each.rejected and each.fallback_step == START for each in candidates):
         choice.abandoned = candidates
         choice.messages.append(f"training from the start again, because the job has gone back from step {candidates[0].step}")
         return choice
-    if candidates and any(each.location == candidates[0].location for each in stops):
+    if candidates and candidates[0].location in stops:
         choice.messages.append(
             "the program has stopped this training in an earlier run, so it goes on."
             " To keep such stops, pass final_stops=True to attach"
@@ -113,29 +145,74 @@ def choose(training: Training, record: Record, is_of_this_run: Callable[[World],
     if training.number == 0 or not training.folder:
         newer = [] if record.latest else record.without_manifest
         candidates = sorted([*candidates, *newer], key=lambda each: -each.step) if newer else candidates
-    if discarded := [
-        each for each in own if record.has_discarded(each) and all(each.serial > other.serial for other in candidates)
-    ]:
+    highest = max((each.serial for each in candidates), default=-1)
+    if discarded := [each for each in own if record.has_discarded(each) and not each.unfinished and each.serial > highest]:
         choice.messages.append(
             f"WARNING: skipping {max(discarded, key=lambda each: each.serial).location}, which was discarded from the job's record."
             f" If the record is outdated instead, as after restoring a backup, remove it: raftkv job remove {training.job}"
         )
     lost = [location for location in unreadable if _may_be_own(training, location, record, alone=len(own) == len(nearby))]
-    damaged = [f"{location}: its manifest is missing or unreadable" for location in lost]
+    _take_first_intact(choice, candidates, lost, training, record)
+    if not choice.usable:
+        choice.messages += _finished_elsewhere(training, nearby)
+    return choice
+
+
+def _may_be_whole(refused: Manifest, record: Record) -> bool:
+    if refused.is_marked_copy:
+        return False
+    if refused.survivor and record.steps:  # the cluster has decided
+        return record.has(refused)
+    return not refused.unfinished or record.has(refused) or refused.has_last_file()
+
+
+def _take_first_intact(choice: Choice, candidates: list[Manifest], lost: list[str], training: Training, record: Record) -> None:
+    """`lost`: the locations of checkpoints without a readable manifest."""
+    marks = [each for each in choice.skipped if each.unfinished]
+    problems: dict[str, str] = {}
     for index, candidate in enumerate(candidates):
-        if not (damage := candidate.damage()):
+        damage = candidate.damage(is_shared=training.is_shared)
+        if not damage:
             choice.usable = candidates[index:]
-            choice.messages += [f"WARNING: skipping the damaged checkpoint {each}. Nothing is deleted" for each in damaged]
-            return choice
-        damaged.append(f"{candidate.location}: {damage}")
-    if damaged:
-        raise ConfigError(
-            f"job {training.job} has no intact checkpoint ({'; '.join(damaged[:3])}). All nodes need the same file system."
+            break
+        problems[candidate.location] = damage
+        choice.skipped.append(candidate)
+    chosen = choice.usable[0] if choice.usable else None
+    unusable = [each for each in choice.skipped + choice.refused if not each.is_marked_copy]
+    must_stop = chosen is None and (bool(lost) or any(_shows_finished_save(each, record) for each in unusable))
+    for each in marks if chosen else unusable:
+        if each.unfinished and (chosen is None or each.serial > chosen.serial):
+            problems[each.location] = "it is marked as unfinished"
+    may_arrive = [each.location for each in choice.skipped if each.location in problems]
+    if record.latest in lost and not (chosen and chosen.ended):  # at its end, the Trainer may keep only its best checkpoint
+        may_arrive.append(record.latest)
+    problems = dict.fromkeys(lost, "its manifest is missing or unreadable") | problems
+    described = {location: f"{location}: {problem}" for location, problem in problems.items()}
+    if must_stop:
+        raise NoIntactCheckpointError(
+            f"job {training.job} has no intact checkpoint ({'; '.join([*described.values()][:3])})."
+            " All nodes need the same file system."
             " Restore the files, or start from nothing with another job name and another folder"
             + "".join(f". {message}" for message in choice.messages)
         )
-    choice.messages += _finished_elsewhere(training, nearby)
-    return choice
+    choice.awaited = described[may_arrive[0]] if may_arrive else ""
+    if chosen is not None:
+        choice.messages += [
+            f"WARNING: skipping the damaged checkpoint {each}. Nothing is deleted" for each in described.values()
+        ]
+    elif described:
+        first = next(iter(described.values()))
+        choice.messages.append(f"WARNING: job {training.job} has no complete save to resume from ({first})")
+
+
+def _shows_finished_save(unusable: Manifest, record: Record) -> bool:
+    return unusable.follows_save or record.is_latest(unusable) or not (unusable.scattered or record.has_refused(unusable))
+
+
+def without(checkpoints: Iterable[Manifest], others: Iterable[Manifest]) -> list[Manifest]:
+    """Compares their locations."""
+    locations = {each.location for each in others}
+    return [each for each in checkpoints if each.location not in locations]
 
 
 def _has_fallen(saved: Manifest, record: Record, is_of_this_run: Callable[[World], bool]) -> bool:
@@ -149,7 +226,7 @@ def _within_epoch_first(candidates: list[Manifest]) -> list[Manifest]:
     """At a stop, Lightning ends the epoch and saves again. A resume from that checkpoint would skip the rest of the epoch."""
     of_stop = [each for each in candidates if each.step == candidates[0].step]
     within = [each for each in of_stop if each.progress.epoch_step and not each.progress.epoch_end_due]
-    return [*within, *(each for each in candidates if each not in within)]
+    return [*within, *without(candidates, within)]
 
 
 def _finished_elsewhere(training: Training, nearby: Sequence[Manifest]) -> list[str]:
@@ -236,7 +313,7 @@ def _own(training: Training, nearby: Sequence[Manifest], record: Record) -> list
     of_job = [each for each in nearby if each.job == training.job]
     named = [each for each in of_job if each.training == training.name]
     own = [each for each in named if training.folder and each.is_in(training.folder)]
-    if not all(each.unfinished for each in own):
+    if not all(each.unfinished or each.scattered for each in own):
         return own
     latest = next((each for each in of_job if each.location == record.latest), None)
     if latest is None:
@@ -245,7 +322,7 @@ def _own(training: Training, nearby: Sequence[Manifest], record: Record) -> list
     if not training.folder:
         return beside
     moved = latest in named and latest.number == training.number and not any(each.ended for each in beside)
-    return [*own, *(each for each in beside if each not in own)] if moved else own
+    return [*own, *without(beside, own)] if moved else own
 
 
 def _may_be_own(training: Training, location: str, record: Record, *, alone: bool) -> bool:

@@ -103,7 +103,7 @@ class Job:
         with Ports() as ports:
             shared = {"RAFTKV_ENDPOINTS": self.endpoints, "MASTER_ADDR": "127.0.0.1", "MASTER_PORT": ports.take()}
             shared |= {"WORLD_SIZE": size, "LOCAL_WORLD_SIZE": workers_of_node, "GROUP_WORLD_SIZE": len(nodes)}
-            variables = {"RAFTKV_SHUTDOWN_TIMEOUT": "1h"} | variables
+            variables = {"RAFTKV_SHUTDOWN_TIMEOUT": "1h", "RAFTKV_STORAGE_TIMEOUT": "0"} | variables
             try:
                 for rank in range(size):
                     node, local_rank = divmod(rank, workers_of_node)

@@ -9,10 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.clock import ManualClock
 from raftkv.errors import ConfigError
 from raftkv.training import manifest
 from raftkv.training.batches import Batching
 from raftkv.training.fence import Fence
+from raftkv.training.late_files import Wait
 from raftkv.training.manifest import START, Manifest, Progress, World
 from raftkv.training.resume import Record, Training, choose, choose_from_other_job, free_location, warning_about
 
@@ -246,3 +248,30 @@ def test_a_training_that_has_gone_to_its_start_uses_that_checkpoint_only_as_a_la
     assert chosen(tmp_path) == 6
     Path(later.location, "weights").write_text("")
     assert chosen(tmp_path) == 3
+
+
+def test_choosing_compares_no_pairs_of_checkpoints(tmp_path, monkeypatch):
+    saved = [save(tmp_path, step, unfinished=step % 3 == 0, stopped_in=World(1, 5, "a", 0)) for step in range(1, 62)]
+    comparisons = []
+    monkeypatch.setattr(Manifest, "__eq__", lambda *pair: comparisons.append(pair))
+    assert chosen(tmp_path) == 61
+    assert len(comparisons) <= len(saved)
+
+
+def test_the_manifest_of_a_file_that_another_job_still_uploads_is_no_orphan(tmp_path):
+    for job in ("run", "other"):
+        Manifest(str(tmp_path / f"{job}.ckpt"), 1, job, str(tmp_path)).write()
+    manifest.remove_orphans(str(tmp_path), lambda orphan: orphan.job == "run")
+    assert [each.name for each in tmp_path.iterdir()] == ["other.ckpt.raftkv.json"]
+
+
+def test_files_that_never_arrive_delay_a_process_once(monkeypatch):
+    monkeypatch.setenv("RAFTKV_STORAGE_TIMEOUT", " 2 min")
+    clock = ManualClock()
+    wait = Wait(clock, clock.advance)
+    list(wait.attempts())
+    assert len(list(wait.attempts())) == 1
+    assert clock.now() == 120
+    monkeypatch.setenv("RAFTKV_STORAGE_TIMEOUT", "long")
+    with pytest.raises(ConfigError, match="write seconds"):
+        Wait()

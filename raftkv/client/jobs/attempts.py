@@ -6,16 +6,48 @@ import os
 import time
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple, Self
 
 from raftkv.client.jobs.calls import HISTORY, LOOK, JobClient
 from raftkv.pb import rendezvous as pb
 
+AGENT_START = "RAFTKV_AGENT_START"
 FIRST_SPECIAL_STEP = 0xFFFFFFF0
 """From here on, the ids stand for the batch script, an interactive shell and the like."""
 RECORD_POLLS = 25
 RECORD_POLL_S = 0.2
 _PARENT, _START_TIME = 1, 19
 """Fields of /proc/PID/stat, behind the name."""
+
+
+class AgentStart(NamedTuple):
+    """How an agent has entered its job. By that, its workers distinguish a new launch from a restart."""
+
+    round: int
+    step: int
+    """With `round`: of the job, at the agent's first join."""
+    attempt: int
+    """The scheduler's count of retries."""
+    is_rerun: int
+    """1 if it has reopened the job for rerun=true."""
+    first_world: int = 0
+    """The first round in which it has had a rank."""
+
+    def has_seen(self, round_number: int, recorded_step: int) -> bool:
+        """Whether it has joined before a save. The round alone proves nothing, because a killed world lasts until its leases end."""
+        return self.first_world <= round_number or (self.round, self.step) < (round_number, recorded_step)
+
+    def environment(self) -> dict[str, str]:
+        """For the agent's workers."""
+        return {AGENT_START: ",".join(map(str, self))}
+
+    @classmethod
+    def of_this_worker(cls) -> Self | None:
+        """None: unknown, as under an agent of 0.8 or another launcher."""
+        try:
+            return cls(*map(int, os.environ.get(AGENT_START, "").split(",")[: len(cls._fields)]))
+        except (ValueError, TypeError):
+            return None
 
 
 def slurm_attempt() -> pb.Attempt:

@@ -9,6 +9,7 @@ from itertools import count
 
 from google.protobuf.message import Message
 
+from raftkv.client.jobs.attempts import AgentStart
 from raftkv.client.jobs.calls import LOOK, NODE_REPORT, REPORTS, JobClient, JobStatusWatch, call_change
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import RaftKVError
@@ -33,6 +34,8 @@ class NodeChannel:
         """Of the node's last lease."""
         self.is_rerun: Callable[[], Awaitable[bool]] | None = None
         """Returns JoinRequest.rerun, before each try of the first join."""
+        self.start: AgentStart | None = None
+        """Set by the first join."""
         self._facts: pb.Failure | None = None
         self._reporting = asyncio.Lock()
         self._report_numbers = count(1)

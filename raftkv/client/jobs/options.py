@@ -153,7 +153,7 @@ TORCHRUN_OPTIONS: Mapping[str, Option] = {
     "machine": Option(TEXT, "name under which the whole machine is excluded; set it in containers", unset="the host's name"),
     "scheduler_job": Option(TEXT, "the scheduler's job, which [tells two runs apart](runs.md#one-id-for-several-runs)", unset="from the scheduler's environment"),
     "scheduler_attempt": Option(NUMBER, "how often the scheduler has restarted all nodes of its job; a higher number is a [later attempt](runs.md#later-attempts)", unset="from Slurm's environment, unless `scheduler_job` is set"),
-    "rerun": Option(FLAG, "an agent that starts after the job has succeeded or failed [runs it again](runs.md#reruns), as under c10d", "false"),
+    "rerun": Option(FLAG, "an agent that starts after the job has succeeded or failed [runs it again](runs.md#reruns), with its checkpoints", "false"),
     "fatal_exit_codes": Option(EXIT_CODES, "worker exit codes that [fail the job immediately](../training/schedulers.md#errors-that-a-restart-cannot-cure): `2;78`"),
     "shrink_to": Option(NUMBER, "lowers the minimum of `--nnodes`, for [operators that set a fixed size](../training/kubernetes.md#kubeflow); 0: unchanged", "0"),
     "exit_when_excluded": Option(FLAG, "an [excluded](../training/bad-nodes.md) agent exits instead of waiting for `cool_down`", "false"),

@@ -14,7 +14,7 @@ from itertools import count
 from types import TracebackType
 from typing import Protocol, Self
 
-from raftkv.client.jobs.attempts import step_began_after_end
+from raftkv.client.jobs.attempts import AgentStart, step_began_after_end
 from raftkv.client.jobs.calls import LOOK, JobClient, JobStatusWatch, barrier_request, call_change, reopen_job, wait_at_barrier
 from raftkv.client.jobs.channel import NodeChannel
 from raftkv.client.jobs.worker import PickledByPosition, Place, Worker
@@ -265,6 +265,9 @@ class Participant:
                 await self.leave("node_multiple is not known")  # worlds of other sizes could not train
                 raise UnimplementedError("raftkv: node_multiple needs all members of the cluster to be upgraded")
             self._warn_about_rules(request, response.standing.rules)
+            if self._channel.start is None:
+                standing = response.standing
+                self._channel.start = AgentStart(standing.round, standing.step, request.attempt.requeues, int(request.rerun))
             has_to_resume = response.standing.cooling_down and response.standing.paused
             self._has_joined |= not has_to_resume
             self._channel.opened_status_watch().take_change(response, sent_at)

@@ -30,7 +30,7 @@ from raftkv.torch._loop.state import (
     parts_of,
 )
 from raftkv.torch._loop.training import TrainingRun, training_run
-from raftkv.torch._loop.verified_state import VerifiedState, check_support, has_all_ranks, use_device_of
+from raftkv.torch._loop.verified_state import VerifiedState, check_support, use_device_of
 from raftkv.torch._survival.loop_survivors import Restored, survivors_of_loop
 from raftkv.torch._survival.survivors import end_survivors
 from raftkv.training import manifest, storage
@@ -63,8 +63,6 @@ class CustomLoop:
         self._verified: VerifiedState
         self._draws = Draws() if options.restores_generators is None else None
         self._async: AsyncSaves | None = None
-        self._scattered: list[str] = []
-        """This worker's locations of the saves whose parts are in different folders, the latest last."""
         self.survivors = survivors_of_loop(options.survivor_timeout_s)
         self.loop: Callable[[], AbstractContextManager[object] | None] = lambda: None
         self.closing: list[BaseException | None] = []
@@ -127,8 +125,7 @@ class CustomLoop:
         saved = run.resume(self._options.folder, trained=holders_of(self._state), limit=total, patterns=PATTERNS)
         warn_unless_shared(run.training.folder)
         run.note_launch(self._optimizers())
-        if saved is not None and saved.step >= total:
-            run.check_relaunch()
+        run.check_relaunch(is_finished=saved is not None and saved.step >= total)
         if self.sampler is not None:
             split = self.sampler.split
             batch_size = split.batch_size if self.sampler.has_batch_size else 1  # without one, any equal batches are its own
@@ -216,39 +213,28 @@ class CustomLoop:
             values = self._verified.prepare_save(location, {})
         run.saves.has_diverged = self._verified.has_diverged
         self.survivors.check_replicas(run, location)
-        saved = replace(saved, diverged=run.saves.has_diverged)
-        is_usable = has_all_ranks(location)
-        if is_usable and self._async is not None:
+        saved = self._verified.with_parts(replace(saved, diverged=run.saves.has_diverged))
+        if self._async is not None:
             written = write_async(values, location, group_for_saves())
             self._async.add(saved, partial(_finish_write, written, location))
             return
         _finish_write(partial(dcp.save, values, checkpoint_id=location), location)
-        if not is_usable:
-            self._rotate_scattered(location)
-            return
         with reporting_free_space(location):
             run.saves.add(record_checkpoint(run.client, saved, writes=run.saves.writes))
         self._rotate(run)
-
-    def _rotate_scattered(self, location: str) -> None:
-        """The latest parts stay, because a user can copy them into one folder."""
-        if self._options.keep is not None and not storage.is_url(location):
-            self._scattered.append(location)
-            if len(self._scattered) > self._options.keep:
-                manifest.remove(self._scattered.pop(0))
 
     def _collect(self, run: TrainingRun, *, wait: bool) -> None:
         if self._async is not None and self._async.collect(wait=wait):
             with run.steps.saving():
                 self._rotate(run)
 
-    def _rotate(self, run: TrainingRun) -> None:
+    def _rotate(self, run: TrainingRun, *, together: bool = True) -> None:
         if self._options.keep is not None:
-            run.saves.delete(run.saves.beyond(self._options.keep))
+            run.saves.rotate(self._options.keep, together=together)
 
     def _end_async(self, run: TrainingRun) -> None:
         if self._async is not None and self._async.close(sys.exception()):
-            self._rotate(run)
+            self._rotate(run, together=False)
 
 
 def load_state(verified: VerifiedState, saved: Manifest, sampler: ElasticSampler | None, options: dict[str, Any]) -> Restored:
@@ -296,5 +282,5 @@ def _finish_write(write: Callable[[], object], location: str) -> None:
             write()
     except dcp.CheckpointException:
         if world_rank() == 0 and not storage.is_url(location):
-            manifest.remove(location)
+            manifest.remove(location, "its save has failed")
         raise

@@ -24,7 +24,7 @@ from raftkv.torch._loop.records import record_checkpoint
 from raftkv.torch._loop.training import TrainingRun
 from raftkv.torch._survival.finished_step import WeightSample, sampled_parameters
 from raftkv.torch._survival.survivors import Survivor
-from raftkv.training import manifest, storage
+from raftkv.training import storage
 from raftkv.training.manifest import Manifest, Progress
 
 _DELAYED_HOOKS = ("on_train_batch_end", "on_validation_end")
@@ -120,7 +120,9 @@ class Recorder:
         """Comes after the checkpoint of a planned stop is recorded."""
         saves = self._run.saves
         stops = [each for each in saves.checkpoints if posixpath.basename(each.location).startswith(STOP_PREFIX)]
-        saves.delete([each for each in stops[KEPT_STOPS:] if not saves.is_protected(each)])
+        saves.delete(
+            [each for each in stops[KEPT_STOPS:] if not saves.is_protected(each)], f"{KEPT_STOPS} later stops are saved"
+        )
 
     def _optimizer_swaps_back(self) -> bool:
         """A schedule-free optimizer saves that the model has its averages, and computes the trained weights from them."""
@@ -136,7 +138,7 @@ class Recorder:
             return
         saves.add(record_checkpoint(self._run.client, saved, writes=saves.writes))
         if saves.writes:
-            manifest.remove_orphans(posixpath.dirname(saved.location))
+            saves.remove_orphans(posixpath.dirname(saved.location))
 
     def _remove(self, remove: Callable[[Any], None], filepath: Any) -> None:
         location = absolute(filepath)
@@ -154,11 +156,12 @@ class Recorder:
                 self._replaced.remove(location)
                 self._remove_now(location)
                 if self._run.saves.writes:
-                    manifest.remove_orphans(posixpath.dirname(location))
+                    self._run.saves.remove_orphans(posixpath.dirname(location))
 
     def _is_needed(self, location: str) -> bool:
         saves = self._run.saves
-        return any(each.location == location and (self._unsettled or saves.is_protected(each)) for each in saves.checkpoints)
+        known = (each for each in saves.checkpoints if each.location == location)
+        return any(self._unsettled or saves.is_protected(each) or saves.is_reserve(each) for each in known)
 
 
 class CheckpointHooks:
@@ -208,6 +211,7 @@ class AsyncPlugin:
     def __init__(self, plugin: Any, run: TrainingRun, changes: ExitStack) -> None:
         private.check_async_plugin(plugin)
         self.saves = AsyncSaves(run)
+        self._run = run
         self._plugin = plugin
         self._last_write: Any = None
         """A future that follows the plugin's latest write on its one thread."""
@@ -244,7 +248,7 @@ class AsyncPlugin:
         def remove_later() -> None:
             self._wait(write)
             remove(path)
-            manifest.remove_orphans(posixpath.dirname(absolute(path)))
+            self._run.saves.remove_orphans(posixpath.dirname(absolute(path)))
 
         self.saves.then(remove_later)
 

@@ -14,7 +14,8 @@ from raftkv.torch._loop.agreement import any_worker, from_first_worker
 from raftkv.torch._loop.digests import Digests, verify
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.replicas import have_diverged
-from raftkv.torch._loop.shared_folder import has_all_parts
+from raftkv.torch._loop.shared_folder import Parts, gather_parts
+from raftkv.training.late_files import SHARD_SUFFIX
 
 
 def sharded_by(trainer: Trainer) -> str:
@@ -43,11 +44,12 @@ def write_digests(trainer: Trainer, location: str) -> bool:
     return have_diverged(model.parameters(), values, digests)
 
 
-def has_all_shards(trainer: Trainer, location: str) -> bool:
-    """False if ranks with different folders have written shards, which FSDP and DeepSpeed keep in subfolders. Collective."""
+def gather_shards(trainer: Trainer, location: str) -> Parts:
+    """FSDP and DeepSpeed keep them in subfolders. A collective call."""
     if not sharded_by(trainer):
-        return True
-    return has_all_parts(location, [str(each.relative_to(location)) for each in Path(location).glob("*/*")])
+        return Parts([], are_scattered=False)
+    files = [each for each in Path(location).glob("*/*") if each.suffix in {SHARD_SUFFIX, ".pt"}]
+    return gather_parts(location, [str(each.relative_to(location)) for each in files])
 
 
 def load_and_verify(trainer: Trainer, load: Callable[[str | None], None], checkpoint: str | None, *, is_named: bool) -> None:

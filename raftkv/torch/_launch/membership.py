@@ -133,7 +133,10 @@ class Membership:
         place = Place(participant.job, participant.node, world.token, round=world.number, restarts=world.restarts)
         has_trials = self._launcher is not None and self.status is not None and self.status.rules >= 6
         of_agent = {NODE_ADDRESS: self._address, RELAY: relay.address, SIZE_TRIALS: "1" if has_trials else ""}
-        return self.access.environment() | place.environment() | of_agent
+        channel = channel_of(participant)
+        assert channel.start is not None, "a node with a rank has joined"
+        channel.start = channel.start._replace(first_world=channel.start.first_world or world.number)
+        return self.access.environment() | place.environment() | of_agent | channel.start.environment()
 
     def leave(self) -> None:
         """Idempotent."""

@@ -43,8 +43,9 @@ from raftkv.torch._loop.state import address_of, is_stateful, moments_of, parts_
 from raftkv.torch._loop.tensor_hashes import fingerprints_of, hash_of
 from raftkv.torch._loop.torch_private import has_step_hooks
 from raftkv.training import storage
+from raftkv.training.late_files import DIGESTS
 
-FILE = "raftkv-digests.json"
+FILE = DIGESTS
 """In the folder of a checkpoint. The manifest has its checksum, and stays small because each resume reads all manifests."""
 COUNT, VALUE, OBJECT, GENERATOR, SHARD = "count", "value", "object", "generator", "shard"
 NAMED_ENTRIES = 5

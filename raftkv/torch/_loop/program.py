@@ -5,12 +5,12 @@ import json
 import math
 import os
 import uuid
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
-from typing import Any
+from typing import Any, NamedTuple
 
 from raftkv.client import BlockingClient, Put, Version
 from raftkv.client.jobs.attempts import slurm_attempt
@@ -25,6 +25,7 @@ from raftkv.round_end.compat import end_of
 from raftkv.torch._loop.agreement import from_first_worker, world_rank
 from raftkv.training import storage
 from raftkv.training.fence import Claim, Fence, ManifestFence
+from raftkv.training.late_files import Wait
 from raftkv.training.manifest import World
 from raftkv.training.resume import Record
 
@@ -60,6 +61,14 @@ def log_once(text: str) -> None:
     log(text)
 
 
+class ScatteredSave(NamedTuple):
+    """A save for which the workers have used different paths."""
+
+    folders: frozenset[str]
+    files: list[str]
+    """The paths at which the first worker expects the files of the others."""
+
+
 @dataclass(slots=True)
 class Program:
     """What the trainings of one process share."""
@@ -84,6 +93,11 @@ class Program:
     """By folder, on the first worker."""
     identity: str = ""
     """As in `World`."""
+    storage_wait: Wait = field(default_factory=Wait)
+    shared_paths: set[frozenset[str]] = field(default_factory=set)
+    """On the first worker: the folders of all workers, once they have proved to be one."""
+    scattered: deque[ScatteredSave] = field(default_factory=lambda: deque(maxlen=16))
+    """On the first worker: the last saves that may yet prove it."""
 
     sizes: Sequence[int] = ()
     """The numbers of workers to which this process has limited the job; empty: it has not."""

@@ -1,18 +1,32 @@
 """Finds and records the checkpoints of a training, in the cluster and in their manifests."""
 
 import os
+import posixpath
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from raftkv.client import BlockingClient
 from raftkv.errors import ConfigError, JobNotFoundError
-from raftkv.torch._loop.agreement import any_worker, from_first_worker
+from raftkv.torch._loop.agreement import any_worker, from_first_worker, world_rank
 from raftkv.torch._loop.digests import way_out
-from raftkv.torch._loop.program import log_once, this_program
-from raftkv.training import manifest, storage
+from raftkv.torch._loop.program import log, log_once, this_program
+from raftkv.training import storage
+from raftkv.training.fence import has_claims
+from raftkv.training.late_files import has_files
 from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress
-from raftkv.training.resume import RESUME_FROM, Choice, Record, Training, choose, choose_from_other_job, warning_about
+from raftkv.training.resume import (
+    RESUME_FROM,
+    Choice,
+    NoIntactCheckpointError,
+    Record,
+    Training,
+    choose,
+    choose_from_other_job,
+    warning_about,
+)
 
 ANNOUNCE_WAIT_S = 1.0
 
@@ -62,27 +76,27 @@ def find_checkpoint(
     """
     earlier = job_to_continue(resume_from)
 
-    def decide() -> tuple[Choice, bool]:
-        choice = choose(training, record_of(training.job), this_program().is_of_this_run)
+    def decide() -> tuple[Choice, bool, str]:
+        choice = _choose_patiently(partial(choose, training, record_of(training.job), this_program().is_of_this_run))
         if choice.abandoned:
-            return choice, False
+            return choice, False, training.folder
         if not choice.usable and earlier and earlier != training.job:
-            theirs = choose_from_other_job(replace(training, job=earlier), record_of(earlier))
+            theirs = _choose_patiently(partial(choose_from_other_job, replace(training, job=earlier), record_of(earlier)))
             if not theirs.usable and training.number == 0:
                 raise ConfigError(
                     f"cannot resume from job {earlier}: it has no checkpoint in {training.folder or 'the cluster'}"
                 )
-            choice = replace(theirs, refused=choice.refused) if theirs.usable else choice
+            if theirs.usable:
+                serial, skipped = max(choice.serial, theirs.serial), choice.skipped + theirs.skipped
+                choice = replace(theirs, serial=serial, refused=choice.refused, skipped=skipped, completed=[])
         if choice.usable or not training.folder:
-            return choice, False
-        known = [each.location for each in choice.others]
-        described = [*known, *(each.location for each in choice.refused)]
-        found = (path for each in patterns for path in storage.matches(training.folder, each))
-        unknown = [path for path in found if not _is_below(path, described)]
-        choice.messages += filter(None, [warning_about(training, choice.others, unknown)])
-        return choice, bool(known or unknown)
+            return choice, False, training.folder
+        return choice, _note_others(training, choice, patterns), training.folder
 
-    choice, shared = from_first_worker(decide, group)
+    choice, shared, first_folder = from_first_worker(decide, group)
+    if training.folder != first_folder and not storage.exists(first_folder):  # this node has another mount point
+        choice.usable = [_moved(each, first_folder, training.folder) for each in choice.usable]
+    await_files(choice, training, may_vote=group is None)
     if choice.usable and not storage.exists((saved := choice.usable[0]).location):
         raise ConfigError(
             f"the checkpoint of step {saved.step} is not at {saved.location}: all nodes need the same file system"
@@ -90,8 +104,69 @@ def find_checkpoint(
     return choice, shared
 
 
-def _is_below(path: str, locations: Sequence[str]) -> bool:
-    return any(f"{path}/".startswith(f"{location}/") for location in locations)
+def _choose_patiently(choose_now: Callable[[], Choice]) -> Choice:
+    """Another node may still upload what the best checkpoint lacks."""
+    awaited = "an intact checkpoint"
+
+    def on_wait(seconds: float) -> None:
+        log(f"waiting up to {seconds:g} s for {awaited}")
+
+    for _ in this_program().storage_wait.attempts(on_wait):
+        with suppress(NoIntactCheckpointError):
+            choice = choose_now()
+            if not choice.awaited:
+                return choice
+            awaited = choice.awaited
+    try:
+        return choose_now()
+    except NoIntactCheckpointError as error:
+        raise ConfigError(str(error)) from None
+
+
+def _note_others(training: Training, choice: Choice, patterns: Sequence[str]) -> bool:
+    """Adds the warning for a start from nothing, and returns whether the folder has checkpoints of others."""
+    described = {each.location for each in choice.others + choice.refused + choice.skipped}
+    found = (path for each in patterns for path in storage.matches(training.folder, each))
+    unknown = [path for path in found if described.isdisjoint({path, posixpath.dirname(path)})]
+    choice.messages += filter(None, [warning_about(training, choice.others, unknown)])
+    is_first_here = this_program().trainings[training.folder] <= 1
+    if is_first_here and not (choice.messages or choice.others) and has_claims(training.folder, training.job):
+        choice.messages.append(
+            f"WARNING: job {training.job} starts from nothing: it has used {training.folder} before, but has no checkpoint there"
+        )
+    return bool(choice.others or unknown)
+
+
+def _moved(saved: Manifest, old: str, new: str) -> Manifest:
+    if not saved.location.startswith(f"{old}/"):
+        return saved
+    return replace(saved, location=new + saved.location.removeprefix(old), folder=new)
+
+
+def await_files(choice: Choice, training: Training, *, may_vote: bool = True) -> None:
+    """Waits until this worker sees the chosen checkpoint, and falls back to one that all see. With `may_vote`, a collective call.
+
+    If there is none, the choice stands, because a worker may need only its own files.
+    """
+
+    def is_visible(saved: Manifest) -> bool:
+        return has_files(saved.location, [*saved.files, *saved.late_files] if training.is_shared else [])
+
+    if not choice.usable:
+        return
+    chosen = choice.usable[0]
+    has_arrived = any(is_visible(chosen) for _ in this_program().storage_wait.attempts())
+    if not may_vote or not any_worker(not has_arrived)[0]:
+        return
+    for index, older in enumerate(choice.usable[1:], 1):
+        is_usable = not older.damage(is_shared=training.is_shared) if world_rank() == 0 else is_visible(older)
+        if not any_worker(not is_usable)[0]:
+            choice.messages.append(
+                f"WARNING: skipping {chosen.location}: a worker cannot see all of its files. Nothing is deleted"
+            )
+            choice.skipped += choice.usable[:index]
+            choice.usable = choice.usable[index:]
+            return
 
 
 def record_checkpoint(client: BlockingClient, saved: Manifest, *, writes: bool, together: bool = True) -> Manifest:
@@ -106,8 +181,10 @@ def record_checkpoint(client: BlockingClient, saved: Manifest, *, writes: bool, 
 def announce_checkpoint(client: BlockingClient, saved: Manifest, *, writes: bool) -> tuple[Manifest, bool]:
     """The part of `record_checkpoint` that is not collective. Also returns whether the cluster has this worker's announcement."""
     if writes:
-        saved = replace(saved, files=manifest.summarize(saved.location))
+        saved = saved.with_files()
         saved.write()
+    if saved.scattered:
+        return saved, False
     recorded = client.job().announce(
         saved.job_step, saved.location, HAS_MANIFEST + saved.training, by_worker=True, wait=ANNOUNCE_WAIT_S
     )

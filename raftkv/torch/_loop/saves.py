@@ -1,18 +1,27 @@
-"""The checkpoints that a training has, and its right to change their folder."""
+"""The checkpoints that a training has, and its right to change their folder.
+
+A checkpoint is *complete* once the worker that writes its manifest has seen all files that a load needs. The latest complete one is
+never deleted, and a save that the resume has skipped stays until one of its step or a later step is complete.
+"""
 
 import posixpath
 import re
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from itertools import takewhile
 from typing import Any
 
+import torch.distributed as dist
+
 from raftkv.errors import RoundOverError
-from raftkv.torch._loop.agreement import any_worker, from_all_workers, world_rank
+from raftkv.torch._loop.agreement import any_worker, from_all_workers, sum_of_workers, world_rank
 from raftkv.torch._loop.program import Program
 from raftkv.torch._loop.records import ANNOUNCE_WAIT_S
 from raftkv.training import manifest, storage
+from raftkv.training.late_files import TRAINER_STATE
 from raftkv.training.manifest import ACCEPTED, OFFERED, START, Manifest, Progress
-from raftkv.training.resume import Choice, Training, manifests_in
+from raftkv.training.resume import Choice, Training, manifests_in, without
 
 
 class Saves:
@@ -34,6 +43,10 @@ class Saves:
         """That of the latest checkpoint, which may still be in flight."""
         self.abandoned: list[Manifest] = []
         """As in `Choice`."""
+        self.skipped: list[Manifest] = []
+        """As in `Choice`, until they are superseded."""
+        self._complete_serial = 0
+        """No checkpoint with a higher one was seen complete."""
         self.workers_may_stay = True
         self.world = program.place.token
         """For the names of checkpoints. After `claim_folder`, no other world of any cluster has this number."""
@@ -57,16 +70,20 @@ class Saves:
     def begin(self, choice: Choice) -> None:
         """Takes over the checkpoints of earlier worlds. A collective call."""
         # Otherwise the folder stays empty until the first save, which some programs check.
-        if choice.usable or choice.refused or choice.abandoned:
+        if choice.usable or choice.refused or choice.skipped or choice.abandoned:
             self.claim_folder()
-        self.serial = self.serial_at_start = choice.serial
+        self.serial = self.serial_at_start = self._complete_serial = choice.serial
         self.checkpoints = choice.usable
         self.abandoned = choice.abandoned
+        self.skipped = choice.skipped
         if self.writes:  # before any write, because they may have filled the disk
-            self.delete([each for each in choice.refused if not self._has_finished_since(each)])
+            self.delete([each for each in choice.refused if not self._has_finished_since(each)], "its save has failed")
+            self._delete_superseded()
+            self._remove_marks(choice.completed)
         if self.checkpoints:
             self.fallback_step = self.checkpoints[0].fallback_step
             self.workers_may_stay = self.checkpoints[0].workers_may_stay
+            self.amend(scattered=False)
             self.amend(removal_due=False)  # the framework's state in it lists it again
             if self.checkpoints[0].stopped_in is not None:  # the cluster keeps only its latest worlds
                 self.amend(stopped_in=self._program.world)
@@ -75,7 +92,22 @@ class Saves:
 
     def _has_finished_since(self, saved: Manifest) -> bool:
         """Until this world's claim, a replaced one may finish its save, and delete the checkpoint before."""
-        return saved.unfinished and not saved.survivor and any(not each.unfinished for each in self._on_disk([saved]))
+        if saved.survivor:
+            return False
+        return saved.has_last_file() or any(not each.unfinished for each in self._on_disk([saved]))
+
+    def _remove_marks(self, completed: Sequence[Manifest]) -> None:
+        written = {}
+        for each in completed:
+            with suppress(OSError):  # the next world finds it complete again
+                written[each.location] = each.with_files()
+                written[each.location].write()
+        self.checkpoints = [written.get(each.location, each) for each in self.checkpoints]
+
+    @property
+    def has_finished_save(self) -> bool:
+        """For `Manifest.follows_save`."""
+        return any(each.job == self.training.job and (each.follows_save or not each.scattered) for each in self.checkpoints)
 
     def mark_unfinished(self, location: str, step: int) -> None:
         """Comes before the files of a checkpoint that is a folder, so that the next world deletes them if the save fails."""
@@ -84,13 +116,12 @@ class Saves:
 
     def delete_failed(self, location: str, step: int) -> None:
         """For a save that could not be marked."""
-        self.delete([self._begun(location, step)])
+        self.delete([self._begun(location, step)], "its save has failed")
 
     def _begun(self, location: str, step: int) -> Manifest:
         training = self.training
-        return Manifest(
-            location, step, training.job, training.folder, training.name, training.number, self.serial + 1, unfinished=True
-        )
+        begun = Manifest(location, step, training.job, training.folder, training.name, training.number, self.serial + 1)
+        return replace(begun, job_step=self._program.steps, unfinished=True, follows_save=self.has_finished_save)
 
     def unfinished(self) -> list[Manifest]:
         """This training's saves that have failed or are in progress. Not collective."""
@@ -121,11 +152,60 @@ class Saves:
     def add(self, saved: Manifest) -> None:
         """Makes a recorded checkpoint the latest."""
         self.checkpoints = [saved, *(each for each in self.checkpoints if each.location != saved.location)]
+        self.skipped = without(self.skipped, [saved])
+        self._find_complete()
+        self._delete_superseded()
         self.delete_replaced()
+
+    def _find_complete(self) -> None:
+        for each in takewhile(lambda each: each.serial > self._complete_serial, self.checkpoints):
+            if not self.writes or not (self.training.is_shared or each.scattered) or not each.lack(each.late_files):
+                self._complete_serial = each.serial
+                return
+
+    @property
+    def _last_complete(self) -> Manifest | None:
+        return next((each for each in self.checkpoints if each.serial <= self._complete_serial), None)
+
+    def is_reserve(self, saved: Manifest) -> bool:
+        """Whether it is the latest complete checkpoint, and later ones still lack files."""
+        return saved is self._last_complete and saved is not self.checkpoints[0]
+
+    @property
+    def has_unusable(self) -> bool:
+        """Whether a rotation by name or by time could keep an unusable checkpoint in place of the latest complete one."""
+        complete = self._last_complete
+        return any(not each.survivor for each in self.skipped) or (complete is not None and self.is_reserve(complete))
+
+    def _delete_superseded(self) -> None:
+        """A damaged checkpoint is left to the limit on their number, and so is one of the Trainer, which may be its best."""
+        complete = self._last_complete
+        if complete is None or not self.writes:
+            return
+        old = [each for each in self.skipped if each.step <= complete.step]
+        self.skipped = without(self.skipped, old)
+        self.delete([*filter(_is_debris, old)], f"it never became usable, and step {complete.step} is complete")
 
     def beyond(self, limit: int) -> list[Manifest]:
         """The checkpoints that a limit on their number deletes."""
-        return [each for each in self.checkpoints if not each.survivor and not self.is_protected(each)][limit:]
+        counted = [each for each in self.checkpoints if not each.survivor and not self.is_protected(each)]
+        if counted:  # of earlier worlds; they may never be superseded
+            passed = [each for each in self.skipped if each.scattered and each.step <= counted[0].step]
+            counted += [each for each in passed if self.writes and each.lack(each.late_files)]
+        return counted[limit:]
+
+    def rotate(self, keep: int, *, together: bool) -> None:
+        """Applies `keep`. `together`: in a collective call, in which each worker deletes the parts that the first cannot see."""
+        reason = f"it is beyond keep={keep}"
+        old = self.beyond(keep)
+        if together and dist.is_initialized():
+            mine = [self._complete_serial, self._is_replaced()] if self.writes else [0, 0]
+            complete_serial, is_replaced = sum_of_workers(mine)
+            if not (self.writes or is_replaced):
+                for each in old:
+                    if each.serial > complete_serial and self._may_delete(each):
+                        manifest.remove(each.location, reason)
+        self.delete(old, reason)
 
     def is_protected(self, saved: Manifest) -> bool:
         """A fallback stays, and the checkpoints of diverged replicas replace only each other."""
@@ -184,23 +264,26 @@ class Saves:
     def delete_replaced(self) -> None:
         """Deletes the checkpoints of survivors that a later one has replaced. Limits on the number of checkpoints do not count them."""
         old = [each for each in self.checkpoints[1:] if each.survivor and each.step <= self.checkpoints[0].step]
-        self.delete([each for each in old if not self._is_fallback(each)])
+        self.delete([each for each in old if not self._is_fallback(each)], "a later checkpoint has replaced this survivor's")
 
-    def delete(self, old: Sequence[Manifest]) -> None:
+    def delete(self, old: Sequence[Manifest], reason: str) -> None:
         """Forgets checkpoints, and deletes those that this job has written, unless a later world uses the folder."""
-        self.checkpoints = [each for each in self.checkpoints if each not in old]
+        complete = self._last_complete
+        old = [each for each in old if each is not complete]
+        self.checkpoints = without(self.checkpoints, old)
+        self.skipped = without(self.skipped, old)
         own = [each for each in old if self.writes and each.job == self.training.job and self._may_delete(each)]
         if not own or self._is_replaced():
             return
         for each in own:
-            manifest.remove(each.location)
-        recorded = {each.job_step for each in own if each.survivor != OFFERED and not each.unfinished}
+            manifest.remove(each.location, reason)
+        recorded = {each.job_step for each in own if each.survivor != OFFERED and not (each.unfinished or each.scattered)}
         for step in sorted(recorded - {each.job_step for each in self.checkpoints}):
             self._job.discard(step, wait=0)
 
     def _may_delete(self, saved: Manifest) -> bool:
         inside = saved.location.startswith(f"{self.training.folder}/")
-        return bool(saved.survivor) or (inside and not storage.is_url(saved.location) and not _is_copy_of_unfinished(saved))
+        return bool(saved.survivor) or (inside and not storage.is_url(saved.location) and not saved.is_marked_copy)
 
     def amend(self, index: int = 0, /, **changes: Any) -> None:
         """Changes the manifest of one of the `checkpoints`, if this job has written it."""
@@ -221,13 +304,25 @@ class Saves:
         if self.writes and self.checkpoints and storage.exists(location := self.checkpoints[0].location):
             self.amend(files=manifest.summarize(location))
 
+    def remove_orphans(self, folder: str) -> None:
+        """As the function, for this job and one that it continues."""
+        jobs = {self.training.job, *(each.job for each in self.checkpoints)}
+        manifest.remove_orphans(folder, lambda orphan: orphan.job in jobs)
+
     def own_subfolder(self) -> str:
         """A folder in which this training neither overwrites nor rotates the checkpoints of others."""
         name = re.sub(r"[^\w.-]", "_", f"job-{self.training.job}-{self.training.name}")
         return posixpath.join(self.training.folder, name)
 
 
-def _is_copy_of_unfinished(saved: Manifest) -> bool:
-    """A subclass of the Trainer may copy a checkpoint to another name within its save, and so with the mark."""
-    own_names = rf"checkpoint-{saved.step}|step-{saved.step:08}-world-[\d-]+"
-    return saved.unfinished and not re.fullmatch(own_names, posixpath.basename(saved.location))
+def _is_debris(skipped: Manifest) -> bool:
+    """Reads the manifest again, because files may have arrived since the resume."""
+    try:
+        saved = manifest.read(skipped.location)
+    except ValueError:
+        return False
+    if saved is None or (saved.job, saved.serial) != (skipped.job, skipped.serial):
+        return False
+    if saved.survivor:
+        return saved.survivor == OFFERED
+    return saved.completed().unfinished and not storage.exists(f"{saved.location}/{TRAINER_STATE}")

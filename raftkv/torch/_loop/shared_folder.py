@@ -1,15 +1,17 @@
 """Checks the folder of a training: whether all workers share it, and how much space it has after a failed save."""
 
+import posixpath
 import shutil
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from torch.distributed.checkpoint import CheckpointException
 
 from raftkv.torch._loop.agreement import from_all_workers, is_peer_failure, world_rank
-from raftkv.torch._loop.program import log
+from raftkv.torch._loop.program import ScatteredSave, log, this_program
 from raftkv.training import manifest, storage
 
 REMEDY = (
@@ -26,7 +28,10 @@ def warn_unless_shared(folder: str) -> None:
         if world_rank() == 0:
             manifest.remove(f"{folder}/{name}")
         if others:
-            log(f"WARNING: no checkpoint will be usable, because rank 0 has the folder {folder} and {others[0]}. {REMEDY}")
+            log(
+                "WARNING: unless files only arrive late, no checkpoint will be usable,"
+                f" because rank 0 has the folder {folder} and {others[0]}. {REMEDY}"
+            )
 
 
 def _write_probe(folders: list[str]) -> list[str]:
@@ -39,20 +44,48 @@ def _write_probe(folders: list[str]) -> list[str]:
     return []
 
 
-def has_all_parts(location: str, names: list[str]) -> bool:
-    """Whether the first worker's checkpoint has the files that each has written to its own. Warns otherwise. A collective call.
+class Parts(NamedTuple):
+    """The files that the workers have written for a checkpoint."""
+
+    names: list[str]
+    are_scattered: bool
+    """As `Manifest.scattered`."""
+
+
+def gather_parts(location: str, names: list[str]) -> Parts:
+    """Takes the files that this worker has written to its own location, and warns if they are scattered. A collective call.
 
     An equal path is trusted, because a mount with a write-back cache shows the files of other nodes only later.
     """
 
-    def check(everyone: list[tuple[str, list[str]]]) -> bool:
-        for rank, (theirs, parts) in enumerate(everyone):
-            if theirs != location and not all(storage.exists_now(f"{location}/{each}") for each in parts):
-                log(f"WARNING: {location} is no usable checkpoint: it lacks what rank {rank} writes to {theirs}. {REMEDY}")
-                return False
-        return True
+    def check(everyone: list[tuple[str, list[str]]]) -> Parts:
+        all_names = sorted({name for _, parts in everyone for name in parts})
+        elsewhere = [(rank, theirs, parts) for rank, (theirs, parts) in enumerate(everyone) if theirs != location]
+        folders = frozenset(theirs.removesuffix(posixpath.basename(location)) for theirs, _ in everyone)
+        files = sorted({f"{location}/{name}" for _, _, parts in elsewhere for name in parts})
+        if files and not _is_one_folder(ScatteredSave(folders, files)):
+            for rank, theirs, parts in elsewhere:
+                if not all(storage.exists(f"{location}/{name}") for name in parts):
+                    log(
+                        f"WARNING: {location} is no usable checkpoint while it lacks what rank {rank} writes to {theirs}. {REMEDY}"
+                    )
+                    return Parts(all_names, are_scattered=True)
+        return Parts(all_names, are_scattered=False)
 
     return from_all_workers((location, names), check)
+
+
+def _is_one_folder(save: ScatteredSave) -> bool:
+    """Different paths are trusted too, once the files of any save have arrived through them."""
+    program = this_program()
+    if save.folders in program.shared_paths:
+        return True
+    program.scattered.append(save)
+    for _ in program.storage_wait.attempts():
+        if any(each.folders == save.folders and all(map(storage.exists_now, each.files)) for each in program.scattered):
+            program.shared_paths.add(save.folders)
+            return True
+    return False
 
 
 @contextmanager

@@ -11,26 +11,35 @@ import os
 import weakref
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
 
 from torch.optim import Optimizer
 
 from raftkv.client import BlockingClient
+from raftkv.client.jobs.attempts import AgentStart
 from raftkv.errors import ConfigError, UnequalBatchesError
 from raftkv.log_line import log_line
-from raftkv.torch._loop.agreement import any_worker, from_first_worker, is_peer_failure, prepare_votes, world_rank
+from raftkv.torch._loop.agreement import (
+    any_worker,
+    from_all_workers,
+    from_first_worker,
+    is_peer_failure,
+    prepare_votes,
+    world_rank,
+)
 from raftkv.torch._loop.growth import Growth
 from raftkv.torch._loop.program import EXIT_WAIT_S, absolute, log, this_program
-from raftkv.torch._loop.records import find_checkpoint, job_to_continue, read_record, record_checkpoint
-from raftkv.torch._loop.relaunch import check_relaunch, this_launch
+from raftkv.torch._loop.records import await_files, find_checkpoint, job_to_continue, read_record, record_checkpoint
+from raftkv.torch._loop.relaunch import Relaunch, this_launch
 from raftkv.torch._loop.saves import Saves
-from raftkv.torch._loop.shared_folder import REMEDY
+from raftkv.torch._loop.shared_folder import REMEDY, Parts
 from raftkv.torch._loop.sizes import SizeReports, whole_batch_sizes
 from raftkv.torch._loop.stops import PlannedStop, PlannedStops
 from raftkv.training import manifest, storage
 from raftkv.training.manifest import HAS_MANIFEST, Launch, Manifest, Progress
-from raftkv.training.resume import Choice, Record, Training
+from raftkv.training.resume import Choice, Record, Training, without
 
 
 def log_choice(choice: Choice, job: str) -> None:
@@ -78,6 +87,8 @@ class TrainingRun:
         self.launch: Launch | None = None
         self.final_stops = False
         """The argument of `attach`."""
+        self.is_shared = True
+        """As in `Training`."""
         self._final_step = 0
         """With that: the step after which an earlier world has stopped the training; 0: none has."""
         self._whole_batch_sizes: list[int] = []
@@ -129,7 +140,9 @@ class TrainingRun:
             if last is not None:
                 last.saves.keep_stop()
             name, others = self.name or str(begun[folder] + 1), [absolute(each) for each in other_folders]
-            self.saves.training = Training(self.training.job, folder, name, begun.total(), others, self.final_stops)
+            self.saves.training = Training(
+                self.training.job, folder, name, begun.total(), others, self.final_stops, self.is_shared
+            )
             begun[folder] += 1
             self._lift_limit()
             choice, self.saves.shares_folder = find_checkpoint(
@@ -161,18 +174,24 @@ class TrainingRun:
         self.first_job_step, self.has_trained = last.first_job_step, last.has_trained
         self.launch = last.launch
         failed = from_first_worker(self.saves.unfinished)  # the last call has waited for its background
-        lost = {each.location for each in failed}
-        self.saves.checkpoints = from_first_worker(
-            lambda: [each for each in last.saves.checkpoints if storage.exists(each.location) and each.location not in lost]
-        )
-        if self.saves.checkpoints:
-            self.saves.amend(ended="", ended_step=0, stopped_in=None)
-        return Choice(
-            self.saves.checkpoints,
+
+        def remaining() -> list[Manifest]:
+            existing = [each for each in without(last.saves.checkpoints, failed) if storage.exists(each.location)]
+            return [each for each in existing if not (each.scattered and each.lack(each.late_files))]
+
+        usable, skipped = from_first_worker(lambda: (remaining(), last.saves.skipped))
+        choice = Choice(
+            usable,
             last.saves.serial,
             messages=["continuing the last training. To begin another, pass name="],
-            refused=failed,
+            refused=without(failed, skipped),
+            skipped=skipped,
         )
+        await_files(choice, self.training, may_vote=False)  # the program may have deleted some itself
+        self.saves.checkpoints = choice.usable
+        if self.saves.checkpoints:
+            self.saves.amend(ended="", ended_step=0, stopped_in=None)
+        return choice
 
     def _record_of(self, job: str) -> Record:
         if job not in self._program.records:
@@ -190,18 +209,18 @@ class TrainingRun:
         if self.launch is None:
             self.launch = this_launch(optimizers)
 
-    def check_relaunch(self) -> None:
-        """No step is left. Raises ConfigError if this launch was meant to train with other settings. A collective call."""
+    def check_relaunch(self, *, is_finished: bool) -> None:
+        """Raises ConfigError if this launch was meant to train with other settings. A collective call."""
         launch = self.launch
         if launch is None or self.has_trained or not self.saves.checkpoints:
             return
         saved = self.saves.checkpoints[0]
 
-        def check() -> None:
+        def check(agents: list[AgentStart | None]) -> None:
             if saved.job == self.training.job and saved.job != job_to_continue(self._resume_from):
-                check_relaunch(saved, launch)
+                Relaunch(self.saves, launch, agents).check(is_finished=is_finished)
 
-        from_first_worker(check)
+        from_all_workers(AgentStart.of_this_worker(), check)
 
     def begin_loop(self, step: int = 0) -> None:
         """The training goes on after this step. From now on signals are notices; before, there is nothing to save."""
@@ -258,7 +277,7 @@ class TrainingRun:
 
     def check_saved(self) -> None:
         """Follows the save of a planned stop, which must not count as one if the workers have saved into different folders."""
-        if not self.saves.checkpoints or self.saves.checkpoints[0].step != self.step:
+        if not self.saves.checkpoints or self.saves.checkpoints[0].step != self.step or self.saves.checkpoints[0].scattered:
             raise ConfigError(f"stopped after step {self.step} without a usable checkpoint. {REMEDY}")
 
     def stop(self) -> NoReturn:
@@ -290,9 +309,10 @@ class TrainingRun:
             return False
         return not any_worker(self.saves.writes and not storage.exists(self.saves.checkpoints[0].location))[0]
 
-    def saved(self, location: str | os.PathLike[str], progress: Progress) -> None:
+    def saved(self, location: str | os.PathLike[str], progress: Progress, parts: Parts) -> None:
         """Records a checkpoint of the last step, once all workers have written their parts. A collective call."""
-        self.saves.add(record_checkpoint(self.client, self.describe(location, progress), writes=self.saves.writes))
+        saved = replace(self.describe(location, progress), late_files=parts.names, scattered=parts.are_scattered)
+        self.saves.add(record_checkpoint(self.client, saved, writes=self.saves.writes))
 
     def describe(self, location: str | os.PathLike[str], progress: Progress) -> Manifest:
         """The manifest of a new checkpoint of the last step."""
@@ -316,6 +336,7 @@ class TrainingRun:
             trained_sizes=self.growth.trained_sizes,
             failed_sizes=self.growth.failed_sizes,
             launch=self.launch,
+            follows_save=self.saves.has_finished_save,
         )
 
     def finish(self, *, early: bool = False, is_final: bool = False, loads_best: bool = False) -> None:

@@ -39,7 +39,7 @@ from raftkv.torch._loop.rank_values import (
     small_items,
 )
 from raftkv.torch._loop.replicas import have_diverged
-from raftkv.torch._loop.shared_folder import has_all_parts
+from raftkv.torch._loop.shared_folder import gather_parts
 from raftkv.torch._loop.state import ModelAndOptimizer, State, holders_of, is_stateful, parameters_of, parts_of, values_of
 from raftkv.torch._loop.torch_private import (
     check_for_loops,
@@ -49,6 +49,8 @@ from raftkv.torch._loop.torch_private import (
     save_alone,
 )
 from raftkv.training import storage
+from raftkv.training.late_files import rank_file
+from raftkv.training.manifest import Manifest
 
 Result = TypeVar("Result")
 
@@ -83,6 +85,7 @@ class VerifiedState:
         self.ranks = RankValues(holders_of(state), limit_sizes)
         self._limit_sizes = limit_sizes
         self._initial: Description | None = None
+        self._has_own_values = False
 
     def describe(self) -> Description:
         """As `RankValues.describe`, without the models. Not collective."""
@@ -115,12 +118,21 @@ class VerifiedState:
             digests.positions = positions.differing(self.state, values, digests)
         self.has_diverged = have_diverged(parameters_of(holders_of(self.state)), values, digests)
         own = own_values(values, digests, small_items(values, digests))
+        self._has_own_values = bool(own or digests.differing())
         _write_rank(
             location, world_rank(), {world_rank(): self.drawn()}, own, self.moved.marks(self.state, values), values=values
         )
         if world_rank() == 0:
             digests.write(location)
         return _without(values, numbers_beside_tensors(digests))
+
+    def with_parts(self, saved: Manifest) -> Manifest:
+        """After `prepare_save`: adds what the other workers have written. A load needs no file that has only generators."""
+        if not is_together({}):
+            return saved
+        parts = gather_parts(saved.location, [rank_file(world_rank())])
+        is_needed = self._has_own_values or parts.are_scattered
+        return replace(saved, scattered=parts.are_scattered, late_files=parts.names if is_needed else [])
 
     def check_resume(self, saved: Digests) -> None:
         """As `RankValues.check_resume`, before the state is loaded."""
@@ -256,19 +268,10 @@ def _without(values: State, names: Collection[str], prefix: str = "") -> State:
     return {key: _without(each, names, f"{prefix}{key}.") if isinstance(each, dict) else each for key, each in kept.items()}
 
 
-def has_all_ranks(location: str) -> bool:
-    """After `prepare_save`: whether all workers have written to the first one's folder. Warns otherwise. A collective call."""
-    return not is_together({}) or has_all_parts(location, [_rank_file(world_rank())])
-
-
-def _rank_file(rank: int) -> str:
-    return f"raftkv-rank-{rank}.pt"
-
-
 def _write_rank(location: str, rank: int, drawn: dict[int, States], own: State, marks: Marks, *, values: State) -> None:
     on_gpu = _names_on_gpu(values) if torch.cuda.is_initialized() else []
     torch.save({"generators": drawn, "values": own, "marks": marks, "on_gpu": on_gpu}, content := io.BytesIO())
-    storage.write_file(f"{location}/{_rank_file(rank)}", content.getvalue())
+    storage.write_file(f"{location}/{rank_file(rank)}", content.getvalue())
 
 
 def _names_on_gpu(values: State) -> list[str]:
@@ -279,7 +282,7 @@ def _names_on_gpu(values: State) -> list[str]:
 def _read_rank(location: str, rank: int) -> State:
     """Empty if that rank has not saved."""
     try:
-        with storage.open_file(f"{location}/{_rank_file(rank)}") as file:
+        with storage.open_file(f"{location}/{rank_file(rank)}") as file:
             content: State = torch.load(file, on_own_device, weights_only=False)  # torch's own files are pickles too
     except FileNotFoundError:
         return {}

@@ -167,7 +167,7 @@ class _Staying(Survivors):
             return
         saves.amend(workers_may_stay=False)
         if saves.writes:
-            manifest.remove(location)
+            manifest.remove(location, "this save was begun by diverged replicas")
         self._kept.stop_staying()
         any_worker(False)  # no worker can stay when the round ends
         reason = (

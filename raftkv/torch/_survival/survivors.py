@@ -224,7 +224,7 @@ class Survivor:
         except BaseException as error:  # noqa: BLE001  # torch's CheckpointException is no Exception
             if saved is not None:
                 log_line(f"WARNING: the save of step {saved.step} has failed, so the last regular checkpoint counts: {error!r}")
-                manifest.remove(saved.location)
+                manifest.remove(saved.location, "its save has failed")
             elif not isinstance(error, NotWholeError) or (self._progress is not None and run.client.job().place.worker == 0):
                 log_line(f"this survivor cannot save: {error}")
             self._handover.decline()
@@ -259,7 +259,7 @@ class Survivor:
             log_line(
                 f"WARNING: the save of step {saved.step} has come too late, and does not count. Allow more seconds with survivors_save="
             )
-            manifest.remove(saved.location)
+            manifest.remove(saved.location, "the cluster has rejected it")
             return
         with suppress(OSError):  # the next world does the same, if the agent ends this worker first
             replace(saved, survivor=ACCEPTED, announced=True).write()

@@ -1,0 +1,209 @@
+"""Checkpoints that lack an upload, and the correct programs that look alike."""
+
+import json
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+import torch
+import torch.distributed as dist
+import transformers
+
+from raftkv.torch import checkpoint
+from raftkv.torch._loop.program import this_program
+from raftkv.training import manifest
+from raftkv.training.late_files import Wait
+from tests.frameworks import programs
+from tests.frameworks.programs import note
+from tests.frameworks.test_failed_saves import counting, steps_in
+from tests.frameworks.worlds import Job
+
+pytestmark = pytest.mark.filterwarnings("ignore")
+
+PATIENT = {"RAFTKV_STORAGE_TIMEOUT": "1m"}
+
+
+def edit(location, **changes):
+    path = location / manifest.NAME
+    path.write_text(json.dumps(json.loads(path.read_text()) | changes))
+
+
+def lose_final_manifest(location):
+    edit(location, unfinished=True, files={}, announced=False)
+    if location.name.startswith("checkpoint-"):
+        edit(location, progress={"batching": None})
+
+
+def hold_back(location, name):
+    """As if rank 0 had never seen the file. Returns a function that lets it arrive."""
+    data = (location / name).read_bytes()
+    (location / name).unlink()
+    edit(location, files=manifest.summarize(str(location)))
+    return lambda: (location / name).write_bytes(data)
+
+
+def saved_step(tmp_path, step):
+    (location,) = tmp_path.glob(f"saved/step-{step:08}-*")
+    return location
+
+
+def loop(total=3, keep=None, folder_of="saved", while_waiting=None):
+    dist.init_process_group("gloo")
+    if while_waiting is not None:
+        this_program().storage_wait = Wait(sleep=lambda _: while_waiting())
+    state = {"a": torch.zeros(1), "b": torch.zeros(1)}
+    for step in checkpoint.steps(state, folder_of.format(dist.get_rank()), total=total, every=1, keep=keep, generators=True):
+        note("step", step)
+
+
+def test_a_loop_resumes_from_a_whole_save_that_is_still_marked_and_removes_the_mark(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, loop)
+    job.run(2, total=2)
+    for step in (1, 2):
+        lose_final_manifest(saved_step(tmp_path, step))
+    assert job.run(2).of("step") == [2]
+    assert not any(manifest.read(str(saved_step(tmp_path, step))).unfinished for step in (1, 2))
+
+
+def test_a_marked_save_stays_until_its_step_is_complete(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, loop)
+    job.run(2)
+    shutil.rmtree(saved_step(tmp_path, 2))
+    marked = saved_step(tmp_path, 3)
+    lose_final_manifest(marked)
+    (marked / ".metadata").unlink()
+    assert f"skipping the damaged checkpoint {marked}" in job.run(2, total=2).output
+    assert marked.exists()
+    assert f"deleting {marked}: " in job.run(2).output
+    assert steps_in(tmp_path / "saved") == [1, 2, 3]
+
+
+def test_a_trainer_with_only_a_marked_save_stops_and_keeps_it_also_without_a_record(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, "transformers", keep=1, save_every=2)
+    job.run(crash=5)
+    lose_final_manifest(tmp_path / "saved/checkpoint-4")
+    assert "has no intact checkpoint" in job.run(fails=True).output
+    job.forget()
+    assert "has no intact checkpoint" in job.run(fails=True).output
+    assert (tmp_path / "saved/checkpoint-4/trainer_state.json").exists()
+
+
+def test_the_trainers_rotation_does_not_prefer_a_skipped_checkpoint(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, "transformers")
+    job.run(crash=9)
+    lose_final_manifest(tmp_path / "saved/checkpoint-8")
+    os.utime(tmp_path / "saved/checkpoint-8", (2**32, 2**32))  # a late upload, or a mount without times
+    job.run(notice=5, keep=1)
+    assert sorted(each.name for each in tmp_path.glob("saved/checkpoint-*")) == ["checkpoint-5", "checkpoint-8"]
+
+
+def test_kills_in_the_first_save_only_warn_also_if_an_earlier_fold_has_recorded_that_step(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, counting)
+    job.run(folder_of="first fold", total=1)
+    for _ in range(2):
+        assert job.run(killed_in_save=1, fails=True).of("step") == [0]
+    assert "has no complete save to resume from" in job.run().output
+    assert steps_in(tmp_path / "saved") == [3]
+
+
+def test_a_kill_in_a_later_save_causes_no_wait(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, counting)
+    job.run(killed_in_save=2, fails=True)
+    assert "waiting" not in job.run(variables=PATIENT).output
+
+
+def test_a_resume_waits_for_a_shard_that_the_manifest_lacks_and_otherwise_falls_back(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, loop)
+    job.run(2, total=2)
+    arrive = hold_back(saved_step(tmp_path, 2), "__1_0.distcp")
+    assert job.run(2, while_waiting=arrive, variables=PATIENT).of("step") == [2]
+    hold_back(saved_step(tmp_path, 3), "__1_0.distcp")
+    world = job.run(2, variables={"RAFTKV_STORAGE_TIMEOUT": "10ms"})
+    assert world.of("step") == [2]
+    assert "__1_0.distcp is missing. Nothing is deleted" in world.output
+    assert world.output.count("waiting up to") == 1
+
+
+def test_a_lost_file_with_only_generators_costs_no_checkpoint(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, loop)
+    job.run(2, total=2)
+    hold_back(saved_step(tmp_path, 2), "raftkv-rank-1.pt")
+    assert job.run(2).of("step") == [2]
+
+
+def test_a_shard_that_is_still_empty_is_late_and_no_damage_once_it_has_arrived(endpoints, tmp_path):
+    Job(endpoints, tmp_path, loop).run(3, total=1)  # one rank has no value to write
+    location = saved_step(tmp_path, 1)
+    arrive = hold_back(location, "__1_0.distcp")
+    (location / "__1_0.distcp").touch()
+    saved = manifest.read(str(location)).with_files()
+    assert saved.damage() == "__1_0.distcp is empty"
+    arrive()
+    assert not saved.damage()
+
+
+def upload():
+    shutil.copytree("mount-1", "mount-0", dirs_exist_ok=True)
+
+
+def test_two_paths_are_trusted_once_files_have_arrived_through_them(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, loop, folder_of="mount-{}")
+    job.run(2, total=2, while_waiting=upload, variables=PATIENT)
+    assert [each.step for each in job.checkpoints()] == [2, 1]
+
+
+def test_a_save_by_hand_counts_once_its_parts_have_arrived(endpoints, tmp_path, monkeypatch):
+    def by_hand():
+        dist.init_process_group("gloo")
+        state, folder = {"a": torch.zeros(1), "b": torch.zeros(1)}, f"mount-{dist.get_rank()}"
+        step = checkpoint.load(state, folder=folder)
+        note("step", step)
+        checkpoint.save(state, folder, step + 1)
+
+    job = Job(endpoints, tmp_path, by_hand)
+    job.run(2)
+    monkeypatch.chdir(tmp_path)
+    upload()
+    assert job.run(2).of("step") == [1]
+
+
+def on_own_disk():
+    """`saved` is an equal path, and another directory on each node."""
+    folder = Path(f"node-{os.environ['RANK']}")
+    folder.mkdir(exist_ok=True)
+    os.chdir(folder)
+
+
+def test_a_worker_loads_through_its_own_mount_point(endpoints, tmp_path):
+    def mounted(total):
+        on_own_disk()
+        mount = Path(f"mount-{os.environ['RANK']}")
+        if not mount.exists():
+            mount.symlink_to(tmp_path)
+        loop(total, folder_of="/proc/self/cwd/mount-{}/saved")
+
+    job = Job(endpoints, tmp_path, mounted)
+    job.run(2, total=1)
+    assert "loading step 1 " in job.run(2, total=2).output
+
+
+def test_trainers_on_node_local_disks_resume_without_a_wait(endpoints, tmp_path):
+    def on_each_node(**options):
+        on_own_disk()
+        os.environ.update(LOCAL_RANK="0", LOCAL_WORLD_SIZE="1")
+        this_program().storage_wait = Wait(sleep=lambda _: pytest.fail("it waits"))
+        arguments = transformers.TrainingArguments
+        programs.transformers.TrainingArguments = lambda *args, **given: arguments(*args, **given, save_on_each_node=True)
+        programs.Script(folders=("/proc/self/cwd/saved",), save_every=2, keep=1, **options).run("transformers")
+
+    job = Job(endpoints, tmp_path, on_each_node)
+    job.run(2, crash=3)
+    assert "resuming after step 2 " in job.run(2, variables=PATIENT).output
+    assert [each.name for each in tmp_path.glob("node-*/saved/checkpoint-*")] == ["checkpoint-6"] * 2
+
+
+def test_keep_warns_and_deletes_nothing_at_a_url(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, loop)
+    assert "keep=1 has no effect on a URL" in job.run(folder_of="memory://saved", keep=1).output
+    assert [each.step for each in job.checkpoints()] == [3, 2, 1]
