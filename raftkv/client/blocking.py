@@ -81,6 +81,8 @@ Result = TypeVar("Result")
 CLOCK = SystemClock()
 CONNECT_SHARE = 0.25
 """Of a call's timeout, for the TCP connect and again for TLS. The dispatcher needs the rest if they fail."""
+REPORT_INTERVAL_S = 1.0
+"""Direct calls report a response to the dispatcher at most this often, because that wakes its thread."""
 MAX_IDLE = 16
 """Connections that are kept for the next calls. Each thread needs one while it calls."""
 
@@ -94,6 +96,7 @@ class DirectClient(Client):
         self._dial_options = client._dial_options
         self._idle: list[DirectConnection] = []
         """Used with `pop` and `append` only, which are atomic."""
+        self._report_at = 0.0
         self._closed = False
 
     async def call(
@@ -122,10 +125,14 @@ class DirectClient(Client):
         if method.repeat is Repeat.BY_ID:
             metadata = (*metadata, (REQUEST_ID_HEADER, connection.next_request_id()))
         attempt = UnaryCall(method.path, body, (*metadata, *connection.identity), None if seconds == float("inf") else seconds)
-        if dispatcher.seeks_leader(method, request, metadata):
+        seeks_leader = dispatcher.seeks_leader(method, request, metadata)
+        if seeks_leader:
             attempt.metadata += NEEDS_LEADER
         outcome = self._attempt(connection, attempt, dispatcher, FailedAttempts(method.repeat, seconds), began + seconds)
         if isinstance(outcome, bytes):
+            if began >= self._report_at:
+                self._report_at = began + REPORT_INTERVAL_S
+                dispatcher.loop.call_soon_threadsafe(partial(dispatcher.served, connection.endpoint, by_quorum=seeks_leader))
             try:
                 return method.response.FromString(outcome)
             except DecodeError as error:

@@ -52,7 +52,7 @@ class ClientPart(ABC):
             while True:
                 async with asyncio.timeout(None if isinf(timeout) else timeout):
                     if stream is None:
-                        stream, body = await self._get_dispatcher().server_stream(path, request, metadata)
+                        stream, body = await self._get_dispatcher().server_stream(path, request, metadata, timeout)
                     else:
                         body = await stream.receive()
                 if body is None:

@@ -442,9 +442,10 @@ class _Renewal:
     async def run(self) -> rpc.LeaseKeepAliveResponse:
         """Returns the response. Raises errors that a retry cannot fix."""
         attempts = 0
+        endpoint: ServerAddress | None = None
         while True:
             try:
-                stream, endpoint = await self._dispatcher.stream(LEASE_KEEP_ALIVE_PATH, NEEDS_LEADER)
+                stream, endpoint = await self._dispatcher.stream(LEASE_KEEP_ALIVE_PATH, NEEDS_LEADER, after=endpoint)
                 return await self._attempt(stream, endpoint)
             except ConnectError as error:
                 if not self._dispatcher.waits_for_ready:

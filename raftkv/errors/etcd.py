@@ -2,6 +2,8 @@
 
 from raftkv.errors.root import Code, InvalidArgumentError, NotAllowedError, RequestError, UnavailableError
 
+LEADERLESS_HEADER = "raftkv-leaderless-timeouts"
+
 # --- keys and transactions
 
 
@@ -376,6 +378,12 @@ class NoLeaderError(UnavailableError):
     """No leader is known, and the request does not wait for one."""
 
     text = "etcdserver: no leader"
+    election_timeouts: int | None = None
+    """For how many whole election timeouts the member has had no leader; None if it does not report that."""
+
+    @property
+    def metadata(self) -> tuple[tuple[str, str], ...]:
+        return () if self.election_timeouts is None else ((LEADERLESS_HEADER, str(self.election_timeouts)),)
 
 
 class LeaderChangedError(UnavailableError):

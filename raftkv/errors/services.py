@@ -3,6 +3,7 @@ its class.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import ClassVar, Self
 
 from raftkv.errors import etcd
@@ -451,5 +452,10 @@ def error_of_status(code: int, text: str, metadata: Sequence[tuple[bytes, bytes]
         revision, succeeded = fields.get(_REVISION.encode(), b""), fields.get(_SUCCEEDED.encode())
         if revision.isdigit() and succeeded:
             return AnswerNotKeptError(code=known).with_outcome(int(revision), succeeded=succeeded == b"true")
+    if text == etcd.NoLeaderError.text:
+        no_leader = etcd.NoLeaderError(code=known)
+        with suppress(KeyError, ValueError):
+            no_leader.election_timeouts = int(dict(metadata)[etcd.LEADERLESS_HEADER.encode()])
+        return no_leader
     error = BY_TEXT.get(text) or BY_CODE.get(known, RequestError)
     return error(text or f"the server returned {known.name} without a text", code=known)

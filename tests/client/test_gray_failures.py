@@ -10,8 +10,8 @@ from random import Random
 import pytest
 
 from raftkv import dns
-from raftkv.client import BlockingClient, Client
-from raftkv.client.transport import dispatcher, nearest
+from raftkv.client import BlockingClient, Client, blocking
+from raftkv.client.transport import dispatcher, endpoint_policy, http2, nearest
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.errors import Code, ConnectError, NoLeaderError, OutcomeUnknownError
 from raftkv_chaos.sim.machine.loop import run
@@ -32,7 +32,7 @@ def healthy(request):
 def leaderless(request):
     """A real member would hold the other requests until it has a leader."""
     if request.headers.get(b"hasleader") == b"true":
-        request.refuse(Code.UNAVAILABLE, NoLeaderError.text)
+        request.refuse(Code.UNAVAILABLE, NoLeaderError.text, headers=[(b"raftkv-leaderless-timeouts", b"3")])
     else:
         request.respond(b"")
 
@@ -43,8 +43,8 @@ async def servers():
         yield [await stack.enter_async_context(ScriptedServer(healthy)) for _ in range(3)]
 
 
-def client_of(servers, kind=Client):
-    return kind([server.endpoint for server in servers], rng=First(), timeout=30)
+def client_of(servers, kind=Client, **options):
+    return kind([server.endpoint for server in servers], rng=First(), timeout=30, **options)
 
 
 def requests(servers):
@@ -54,7 +54,7 @@ def requests(servers):
 @pytest.mark.parametrize(
     "call", [lambda client: client.put("a", "b"), lambda client: client.get("a"), Client.members], ids=["put", "get", "members"]
 )
-async def test_a_call_that_needs_a_quorum_leaves_members_without_a_leader_at_once(servers, call, monkeypatch):
+async def test_a_call_that_needs_a_quorum_leaves_partitioned_members_at_once(servers, call, monkeypatch):
     monkeypatch.setattr(dispatcher, "backoff", pytest.fail)
     servers[0].script = servers[1].script = leaderless
     async with client_of(servers) as client:
@@ -62,7 +62,7 @@ async def test_a_call_that_needs_a_quorum_leaves_members_without_a_leader_at_onc
     assert requests(servers) == [1, 1, 1]
 
 
-async def test_during_an_election_a_call_tries_each_endpoint_once_and_then_waits(servers):
+async def test_during_an_outage_a_call_tries_each_endpoint_once_and_then_waits(servers):
     changes = []
     async with client_of(servers) as client:
         await client.get("a")
@@ -72,6 +72,79 @@ async def test_during_an_election_a_call_tries_each_endpoint_once_and_then_waits
         await client.put("a", "b")
         assert not changes
     assert requests(servers) == [3, 1, 1]
+
+
+each_client = pytest.mark.parametrize(
+    ("kind", "transport"), [(Client, "builtin"), (BlockingClient, "builtin"), (Client, "grpcio")]
+)
+
+
+def invoke(method, *arguments):
+    if isinstance(method.__self__, BlockingClient):
+        return asyncio.to_thread(method, *arguments)
+    return method(*arguments)
+
+
+def elect_during_two_requests(server, report):
+    last = len(server.requests) + 2
+
+    def script(request):
+        request.refuse(
+            Code.UNAVAILABLE, NoLeaderError.text, headers=[(b"raftkv-leaderless-timeouts", report)] if report else []
+        )
+        if len(server.requests) == last:
+            server.script = healthy
+
+    server.script = script
+
+
+@each_client
+@pytest.mark.parametrize(("report", "expected"), [(b"0", [4, 0, 0]), (None, [4, 0, 0]), (b"x", [4, 0, 0]), (b"3", [2, 1, 0])])
+async def test_a_client_stays_through_an_election_but_leaves_a_partition(servers, kind, transport, report, expected):
+    client = client_of(servers, kind, transport=transport)
+    await invoke(client.get, "a")
+    elect_during_two_requests(servers[0], report)
+    await invoke(client.put, "a", "b")
+    await invoke(client.close)
+    assert requests(servers) == expected
+
+
+async def test_a_streamed_range_stays_through_an_election(servers):
+    elect_during_two_requests(servers[0], b"0")
+    async with client_of(servers) as client:
+        assert len([part async for part in client.range_stream("a")]) == 1
+    assert requests(servers) == [3, 0, 0]
+
+
+@each_client
+async def test_calls_bring_a_client_back_to_a_near_member(servers, kind, transport, monkeypatch):
+    connect, dial_grpcio, is_far = http2._connect_address, http2._dial_grpcio, asyncio.Event()
+
+    async def connect_address(family, address, on_far):
+        if f"127.0.0.1:{address[1]}" != servers[0].endpoint:
+            if on_far is None:
+                await asyncio.Event().wait()  # it loses each race
+            on_far()
+            is_far.set()
+        return await connect(family, address, None)
+
+    async def dial_slowly(dial, endpoint, options):
+        if str(endpoint) != servers[0].endpoint:
+            await is_far.wait()
+        return await dial_grpcio(dial, endpoint, options)
+
+    monkeypatch.setattr(http2, "_connect_address", connect_address)
+    monkeypatch.setattr(http2, "_dial_grpcio", dial_slowly)
+    monkeypatch.setattr(endpoint_policy, "PROBE_INTERVAL_S", 0.1)
+    monkeypatch.setattr(blocking, "REPORT_INTERVAL_S", 0.01)
+    client = client_of(servers, kind, transport=transport)
+    servers[0].script = leaderless
+    await invoke(client.put, "a", "b")
+    servers[0].script = healthy
+    async with asyncio.timeout(10):
+        while not servers[0].requests[-1].path.endswith("/Range"):
+            await invoke(client.get, "a")
+    await invoke(client.close)
 
 
 async def test_local_calls_stay_at_a_member_without_a_leader(servers):
@@ -206,7 +279,9 @@ def test_clients_spread_over_the_much_nearer_endpoints(connect_ms, chosen):
 
     async def scenario():
         asyncio.get_running_loop().sock_connect = lambda _, address: asyncio.sleep(connect_ms[address[1] - 1] / 1000)
-        return [await nearest.find_nearer(current, others, Random(seed)) for seed in range(30)]
+        connect_s = await nearest.measure_connects(current, others)
+        policies = [endpoint_policy.EndpointPolicy(Random(seed)) for seed in range(30)]
+        return [next(iter(policy.choose_nearer(current, others, connect_s, 0)), None) for policy in policies]
 
     ports = Counter(endpoint and endpoint.port for endpoint in run(scenario()))
     assert set(ports) == chosen
@@ -222,18 +297,12 @@ async def test_a_client_leaves_a_far_endpoint_and_still_fails_over_to_all(server
             await compared.wait()
         await connect(connection, address)
 
-    async def find_nearer(*arguments):
-        try:
-            return await nearest.find_nearer(*arguments)
-        finally:
-            compared.set()
-
     monkeypatch.setattr(loop, "sock_connect", sock_connect)
-    monkeypatch.setattr(dispatcher, "find_nearer", find_nearer)
+    monkeypatch.setattr(endpoint_policy.EndpointPolicy, "returned", lambda *_: compared.set())
     async with client_of(servers) as client:
         await client.get("a")
         await client.get("a")
-        assert servers[2].requests
+        assert servers[2].requests[-1].path.endswith("/Range")
         servers[0].script = servers[2].script = leaderless
         await client.get("a")
         assert len(servers[1].requests) == 1

@@ -56,6 +56,8 @@ class Unconnected:
 
 
 Event = type[Unsent | Broken | Silent | Unconnected] | RequestError
+PARTITIONED = NoLeaderError()
+PARTITIONED.election_timeouts = 3
 
 
 class Cluster:
@@ -118,7 +120,8 @@ class ScriptedChannel:
         if event is None:
             return CallResult(0, "", RESPONSES[call.path].SerializeToString(), headers)
         if isinstance(event, RequestError):
-            return CallResult(event.code, str(event), b"", headers)
+            reported = tuple((name.encode(), value.encode()) for name, value in event.metadata)
+            return CallResult(event.code, str(event), b"", headers + reported)
         call.connected = event is not Unconnected
         call.sent = event in {Broken, Silent}
         if event in {Silent, Unconnected}:
@@ -141,7 +144,7 @@ async def test_calls_stay_with_the_endpoint_that_responds() -> None:
     assert cluster.places == ["a Range"] * 3
 
 
-@pytest.mark.parametrize("event", [Unsent, Broken, NoLeaderError(), LeaderChangedError(), RequestTimeoutError()])
+@pytest.mark.parametrize("event", [Unsent, Broken, PARTITIONED, LeaderChangedError(), RequestTimeoutError()])
 async def test_read_goes_to_the_next_endpoint_and_stays_there(event: Event) -> None:
     cluster = Cluster("a", "b", raftkv=False)
     cluster.happen("a", event)
@@ -169,7 +172,7 @@ async def test_rejection_is_not_retried() -> None:
     assert cluster.places == ["a Range"]
 
 
-@pytest.mark.parametrize("event", [Unsent, NoLeaderError()])
+@pytest.mark.parametrize("event", [Unsent, PARTITIONED])
 async def test_write_that_was_not_begun_is_retried_elsewhere_with_every_server(event: Event) -> None:
     cluster = Cluster("a", "b", raftkv=False)
     cluster.happen("a", event)
@@ -261,8 +264,8 @@ async def test_error_of_a_proxy_does_not_change_the_known_kind_of_server() -> No
     async with cluster.client() as client:
         await client.get("k")
         cluster.raftkv = False
-        cluster.happen("a", NoLeaderError())
-        cluster.happen("b", NoLeaderError())
+        cluster.happen("a", PARTITIONED)
+        cluster.happen("b", PARTITIONED)
         cluster.happen("a", CompactedError())
         with pytest.raises(CompactedError):
             await client.get("k")

@@ -1,10 +1,10 @@
 """Dispatches the calls of a client: chooses the endpoint, authenticates, retries, and opens streams.
 
-Calls use one endpoint as long as it responds. After a failure the dispatcher switches to the next (`resolver`). `retry` decides which calls
-are retried, and explains why that is safe.
+Calls use one endpoint at a time (`resolver`), and `endpoint_policy` decides when that changes. `retry` decides which calls are retried,
+and explains why that is safe.
 
 A member that is partitioned from the others still responds, but holds calls until it has a leader. So a call that needs a quorum carries
-`hasleader` at its first visit to each endpoint, and moves on at once if that is rejected. At the second visit it waits.
+`hasleader`, and is rejected instead. If it comes back to an endpoint that it has left for that reason, it waits there.
 
 The metadata `raftkv-version` in a response shows that the server is raftkv. If there has been no response yet when a write is in
 doubt, the dispatcher makes a read first. All endpoints of a client belong to one cluster, so one response is enough.
@@ -28,10 +28,11 @@ from raftkv.client.transport.channel import CallResult, Channel, Metadata, Strea
 from raftkv.client.transport.connection_status import ConnectionTracker
 from raftkv.client.transport.credentials import MAX_RENEWALS, TOKEN_ERRORS, AuthenticatedStream, Credentials
 from raftkv.client.transport.endpoint import ServerAddress
+from raftkv.client.transport.endpoint_policy import EndpointPolicy, is_election, stays_after
 from raftkv.client.transport.http2 import Http2Channel
 from raftkv.client.transport.lease_keepalive import KeepaliveStream
-from raftkv.client.transport.method import AUTHENTICATE, STATUS, UPDATE, Method, Repeat, Response, needs_quorum
-from raftkv.client.transport.nearest import find_nearer
+from raftkv.client.transport.method import AUTHENTICATE, MEMBER_LIST, STATUS, UPDATE, Method, Repeat, Response, needs_quorum
+from raftkv.client.transport.nearest import measure_connects
 from raftkv.client.transport.reconnecting_stream import NEEDS_LEADER, BackgroundTasks, StreamContext
 from raftkv.client.transport.resolver import Endpoints, Resolve
 from raftkv.client.transport.retry import (
@@ -66,10 +67,8 @@ ACKNOWLEDGED_HEADER = b"raftkv-acknowledged"
 """Only for updates, because other writes have small recorded responses."""
 MAX_REQUEST_BYTES = 16_000
 """The largest request that a thread sends itself (`direct_target`). It fits into one frame and the server's flow-control windows."""
-OVERLOADED_ATTEMPTS = 4
-"""Attempts at an endpoint that responds "too many requests", before the next one is used. A new connection costs the cluster more
-than a repeated request, and if thousands of clients start at once, each would connect to every node.
-"""
+CONFIRMATION_S = 5.0
+"""Timeout for connecting to a nearer member and reading through its quorum."""
 KEPT_FORMER_ADDRESSES = 8
 """Bounds the channels of a client whose members get a new address at each restart."""
 STREAM_AUTHENTICATION_S = 5.0
@@ -106,7 +105,7 @@ class _PendingCall:
     """It waits for earlier writes of this client."""
     seeks_leader: bool = False
     leaderless: tuple[ServerAddress, ...] = ()
-    """The endpoints that have rejected it because they have no leader."""
+    """The endpoints that it has left because they have no leader."""
 
     def requires_leader_at(self, endpoint: ServerAddress) -> bool:
         return self.seeks_leader and endpoint not in self.leaderless
@@ -153,7 +152,7 @@ class CallDispatcher:
         self.waits_for_ready = wait_for_ready
         self._closed = False
         self._keepalives_closed = False
-        self._compared_distances = False
+        self._policy = EndpointPolicy(rng)
         self.loop_ends = False
         """Whether the event loop is about to close, so that the leases are being revoked."""
         self._loop_end: AsyncGenerator[None, None] | None = None
@@ -258,7 +257,7 @@ class CallDispatcher:
             raise failures.rejected(invalid) from error
 
     def seeks_leader(self, method: Method[Response], request: Message, metadata: Metadata) -> bool:
-        """Whether a call should leave an endpoint that has no leader. Any thread may call this."""
+        """Whether a member without a leader should reject a call. Any thread may call this."""
         return len(self._endpoints.all) > 1 and needs_quorum(method.path, request, metadata)
 
     def peer_of(self, endpoint: ServerAddress) -> tuple[int, Any] | None:
@@ -278,30 +277,41 @@ class CallDispatcher:
         identity: Metadata | None = () if self._credentials is None else self._credentials.cached_metadata
         return None if identity is None else (self._endpoints.current, identity)
 
-    async def stream(self, path: str, metadata: Metadata = ()) -> tuple[StreamCall, ServerAddress]:
+    async def stream(
+        self, path: str, metadata: Metadata = (), after: ServerAddress | None = None
+    ) -> tuple[StreamCall, ServerAddress]:
         """Opens a stream at the current endpoint, or at the next reachable one. The caller sets the timeout and reconnects.
 
-        Before opening another stream, a caller whose stream has failed calls `switch_from`. Raises ConnectError,
-        ClientClosedError.
+        Before opening another stream, a caller whose stream has failed calls `switch_from`. With `after`, begins at the endpoint
+        that follows that one. Raises ConnectError, ClientClosedError.
         """
         failures: dict[str, str] = {}
         await self._endpoints.wait_resolved()
         for _ in self._endpoints.all:
             if self._closed:
                 raise ClientClosedError
-            channel = self._channel(self._endpoints.current)
+            channel = self._channel(self._endpoints.after(after))
             try:
                 return await self._open_stream(channel, path, metadata), channel.endpoint
             except ConnectionBrokenError as error:
                 failures[error.endpoint] = error.reason
                 self.switch_from(channel.endpoint, error)
+                if after is not None:
+                    after = channel.endpoint
         raise ConnectError(failures)
 
-    async def server_stream(self, path: str, request: Message, metadata: Metadata) -> tuple[StreamCall, bytes | None]:
-        """As `stream`, but sends the only request, and also returns the first response. Seeks a leader as `call` does."""
+    async def server_stream(
+        self, path: str, request: Message, metadata: Metadata, timeout: float
+    ) -> tuple[StreamCall, bytes | None]:
+        """As `stream`, but sends the only request, and also returns the first response. Seeks a leader as `call` does.
+
+        The caller enforces `timeout`.
+        """
+        deadline = self.loop.time() + timeout
         await self._endpoints.wait_resolved()
         endpoints = len(self._endpoints.all)
-        visits = endpoints if endpoints > 1 and needs_quorum(path, request, metadata) else 0
+        seeks_leader = endpoints > 1 and needs_quorum(path, request, metadata)
+        visits = endpoints if seeks_leader else 0
         while True:
             stream, endpoint = await self.stream(path, (*metadata, *NEEDS_LEADER) if visits else metadata)
             try:
@@ -311,12 +321,15 @@ class CallDispatcher:
             except BaseException:
                 stream.cancel()
                 raise
-            result = stream.result if body is None else None
-            if not (visits and result is not None and result.code and isinstance(error_of(result), NoLeaderError)):
+            if body is not None or stream.result is None or stream.result.code == Code.OK:
+                self.served(endpoint, by_quorum=seeks_leader)
+                return stream, body
+            failure = error_of(stream.result)
+            if not visits or not isinstance(failure, NoLeaderError):
                 return stream, body
             stream.cancel()
-            self._endpoints.leave(endpoint)
-            visits -= 1
+            if not await self._wait_for_election(endpoint, failure, deadline):
+                visits -= 1
 
     async def _open_stream(self, channel: Channel, path: str, metadata: Metadata) -> StreamCall:
         credentials = self._credentials
@@ -338,11 +351,21 @@ class CallDispatcher:
         return True
 
     def switch_from(self, endpoint: ServerAddress, failure: RaftKVError | None = None) -> None:
-        """Switches to the next endpoint, unless another call has already done so. Without `failure`, it was silent."""
+        """Switches to the next endpoint, unless another call has already done so, or the member reports an election.
+
+        Without `failure`, it was silent.
+        """
         if not self._closed:
             connecting = isinstance(failure, ConnectionBrokenError) and not failure.sent
             self.connection.failed(endpoint, "no response in time" if failure is None else str(failure), connecting=connecting)
-        self._endpoints.leave(endpoint)
+        if not is_election(failure):
+            self._leave(endpoint)
+
+    def served(self, endpoint: ServerAddress, *, by_quorum: bool) -> None:
+        """Called when an endpoint has responded to a call. Starts a probe if one is due."""
+        if endpoint == self._endpoints.current:
+            self._policy.served(endpoint, self.loop.time(), by_quorum=by_quorum)
+            self._probe_if_due()
 
     def _responded(self, endpoint: ServerAddress) -> None:
         """A stream may stay at an earlier endpoint; the status names the one for new calls."""
@@ -431,6 +454,7 @@ class CallDispatcher:
             self._detect_server_kind(result)
             if result.code == Code.OK or not error_of(result).retryable:
                 self._responded(channel.endpoint)
+                self.served(channel.endpoint, by_quorum=call.seeks_leader)
         return result if result.code == Code.OK else error_of(result)
 
     async def _prepare_retry(self, call: _PendingCall, channel: Channel, failure: RaftKVError) -> None:
@@ -444,17 +468,16 @@ class CallDispatcher:
                     await asyncio.sleep(backoff(call.renewals, self.rng))
                 return
         if isinstance(failure, NoLeaderError) and call.requires_leader_at(channel.endpoint):
-            call.leaderless += (channel.endpoint,)
-            call.failures.add(failure, in_doubt=False)
-            self._endpoints.leave(channel.endpoint)  # an election is no failure of the connection
+            if not await self._wait_for_election(channel.endpoint, failure, call.deadline):
+                call.leaderless += (channel.endpoint,)
+                call.failures.add(failure, in_doubt=False)
             return
         decision = retry_decision(failure, call.repeat)
         if decision is RetryDecision.FINAL or call.would_never_end(failure):
             rejection = call.failures.rejected(failure)
             raise rejection from (failure if rejection is not failure else None)
         call.failures.add(failure, in_doubt=decision is RetryDecision.IN_DOUBT)
-        overloaded = isinstance(failure, TooManyRequestsError) and call.failures.count % OVERLOADED_ATTEMPTS
-        if call.channel is None and not overloaded:
+        if call.channel is None and not stays_after(failure, call.failures.count):
             self.switch_from(channel.endpoint, failure)
         if decision is RetryDecision.IN_DOUBT and not await self._applies_once(call):
             raise call.failures.outcome_unknown() from failure
@@ -515,21 +538,66 @@ class CallDispatcher:
         if channel is None:
             channel = self._channels[endpoint] = self._open_channel(endpoint)
             if isinstance(channel, Http2Channel):
-                channel.on_far = partial(_call_if_alive, WeakMethod(self._compare_distances), endpoint)
+                channel.on_far = partial(_call_if_alive, WeakMethod(self._found_far), endpoint)
             self._close_former_addresses()
         return channel
 
-    def _compare_distances(self, far: ServerAddress) -> None:
-        """Looks once for a nearer endpoint, among those that have not been tried. Pending calls and streams stay where they are."""
-        untried = [endpoint for endpoint in self._endpoints.all if endpoint not in self._channels]
-        if untried and far == self._endpoints.current and not self._compared_distances:
-            self._compared_distances = True
-            self.background.start(self._prefer_nearer(far, untried), f"find a nearer endpoint than {far}")
+    def _leave(self, endpoint: ServerAddress) -> None:
+        if endpoint == self._endpoints.current:
+            self._policy.left(endpoint, self._endpoints.all, self.loop.time())
+            self._endpoints.leave(endpoint)
 
-    async def _prefer_nearer(self, far: ServerAddress, others: Sequence[ServerAddress]) -> None:
-        nearer = await find_nearer(far, others, self.rng)
-        if nearer is not None:
-            self._endpoints.prefer(nearer, over=far)
+    async def _wait_for_election(self, endpoint: ServerAddress, failure: NoLeaderError, deadline: float) -> bool:
+        """Pauses, or leaves the endpoint and returns False. Neither counts as a failure of the connection."""
+        pause_s = self._policy.election_pause_s(failure, now=self.loop.time(), deadline=deadline)
+        if pause_s is None:
+            self._leave(endpoint)
+            return False
+        await asyncio.sleep(pause_s)
+        return True
+
+    def _found_far(self, endpoint: ServerAddress) -> None:
+        if endpoint in self._endpoints.all:
+            self._policy.found_far(endpoint)
+            self._probe_if_due()
+
+    def _probe_if_due(self) -> None:
+        current = self._endpoints.current
+        others = self._policy.begin_probe(current, self._endpoints.all, self.loop.time())
+        if others:
+            self.background.start(self._probe(current, others), f"find a nearer endpoint than {current}")
+
+    async def _probe(self, far: ServerAddress, others: Sequence[ServerAddress]) -> None:
+        """Moves to a nearer endpoint, if there is one. Pending calls and streams stay where they are."""
+        connect_s = await measure_connects(far, others)
+        if far != self._endpoints.current:
+            return
+        for nearer in self._policy.choose_nearer(far, self._endpoints.all, connect_s, self.loop.time()):
+            confirmed = await self._has_quorum(nearer)
+            if far != self._endpoints.current:
+                return
+            if confirmed:
+                self._policy.returned(nearer, self.loop.time())
+                self._endpoints.prefer(nearer, over=far)
+                self._responded(nearer)
+                return
+            self._policy.unconfirmed(nearer, self.loop.time())
+
+    async def _has_quorum(self, endpoint: ServerAddress) -> bool:
+        """Makes a linearizable read that every user may make. A partitioned leader fails it, unlike a Status call."""
+        body = rpc.MemberListRequest(linearizable=True).SerializeToString()
+        deadline = self.loop.time() + CONFIRMATION_S
+        channel = self._channel(endpoint)
+        failures = FailedAttempts(MEMBER_LIST.repeat, CONFIRMATION_S)
+        call = _PendingCall(MEMBER_LIST.path, MEMBER_LIST.repeat, body, NEEDS_LEADER, deadline, channel, failures)
+        try:
+            async with asyncio.timeout_at(deadline):
+                outcome = await self._attempt(call, channel)
+                if isinstance(outcome, RaftKVError) and self.renew_token(outcome):  # a member forgets tokens when it restarts
+                    outcome = await self._attempt(call, channel)
+                return isinstance(outcome, CallResult)
+        except (TimeoutError, RaftKVError):
+            return False
 
     def _close_former_addresses(self) -> None:
         """Closes the channels of addresses that their name no longer has, except the newest, which may still carry streams."""

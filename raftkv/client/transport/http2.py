@@ -33,6 +33,7 @@ from raftkv.client import forked
 from raftkv.client.transport.channel import CallResult, Metadata, StreamCall, UnaryCall
 from raftkv.client.transport.credentials import TLSConfig, reason_of
 from raftkv.client.transport.endpoint import DEFAULT_PORT, ServerAddress, address_family, peer_of
+from raftkv.client.transport.endpoint_policy import FAR_S
 from raftkv.client.transport.options import DialOptions
 from raftkv.client.transport.resolver import servers_of
 from raftkv.dns import Addresses
@@ -50,8 +51,6 @@ T = TypeVar("T")
 TLS_SHUTDOWN_S = 0.5
 HEAD_START_S = 0.25
 """How long an attempt runs before the next one starts in parallel (RFC 8305, section 5)."""
-FAR_S = 0.015
-"""A TCP connect within a data center takes less."""
 
 NOT_TLS = {"WRONG_VERSION_NUMBER", "UNKNOWN_PROTOCOL", "PACKET_LENGTH_TOO_LONG", "HTTP_REQUEST", "RECORD_LAYER_FAILURE"}
 """OpenSSL's reasons for a response that is not TLS."""
@@ -64,7 +63,11 @@ async def dial(endpoint: ServerAddress, options: DialOptions) -> "AnyConnection"
     try:
         async with asyncio.timeout(options.timeout):
             if grpcio is not None:
-                return await _dial_grpcio(grpcio.dial, endpoint, options)
+                measuring = start_task(_measure_beside_grpcio(endpoint, options), f"measure {endpoint}")
+                try:
+                    return await _dial_grpcio(grpcio.dial, endpoint, options)
+                finally:
+                    measuring.cancel()
             addresses = await addresses_of(endpoint)
             if len(servers := servers_of(endpoint, addresses)) == 1:
                 return await _dial_server(endpoint, options, addresses)
@@ -101,6 +104,17 @@ async def _dial_grpcio(
 
     attempts = [partial(connect, replace(endpoint, address=dns.host_of(*each)), options) for each in addresses]
     return await race(attempts, HEAD_START_S, discard)
+
+
+async def _measure_beside_grpcio(endpoint: ServerAddress, options: DialOptions) -> None:
+    """Grpcio hides its TCP connect. If its dial, which takes two round trips, is slow, another connect shows whether distance is why."""
+    assert options.grpcio is not None
+    if options.on_far is None or not endpoint.others:
+        return
+    if any(options.grpcio.uses_proxy(each.host) for each in (endpoint, *endpoint.others)):
+        return  # probes would bypass the proxy
+    await asyncio.sleep(2 * FAR_S)
+    (await connect_socket(endpoint, on_far=options.on_far)).close()
 
 
 async def _dial_server(endpoint: ServerAddress, options: DialOptions, addresses: Addresses = ()) -> "Connection":

@@ -1,35 +1,32 @@
-"""Finds an endpoint that is much nearer than a client's current one, by racing TCP connects.
+"""Measures the distances of endpoints for `endpoint_policy`, by racing TCP connects.
 
-The current endpoint takes part in the race, so a busy event loop delays all alike. All endpoints that are near have the same chance, so
-the clients of one site spread over its members.
+The current endpoint takes part in the race, so a busy event loop delays all alike.
 """
 
 import asyncio
 from collections.abc import Sequence
-from random import Random
 
 from raftkv.client.transport.endpoint import ServerAddress
+from raftkv.client.transport.endpoint_policy import near_limit_s
 from raftkv.client.transport.http2 import addresses_of, connect_socket, start_task
 from raftkv.dns import Addresses
 
-MARGIN_S = 0.005
-"""An endpoint is near if it connects within twice the time of the fastest, plus this."""
 TIMEOUT_S = 1.0
-"""For the lookups, and again for the first connection."""
+"""For the lookups, for the first connection, and for the others."""
 
 
-async def find_nearer(current: ServerAddress, others: Sequence[ServerAddress], rng: Random) -> ServerAddress | None:
-    """Returns one of the near endpoints; None if `current` is among them, or if none connects."""
+async def measure_connects(current: ServerAddress, others: Sequence[ServerAddress]) -> dict[ServerAddress, float]:
+    """Returns the seconds in which endpoints have connected. Ends as soon as `current` has proved much farther than another."""
     loop = asyncio.get_running_loop()
     resolved = await _resolve([current, *others])
     if current not in resolved:
-        return None
-    connected: list[ServerAddress] = []
+        return {}
+    connect_s: dict[ServerAddress, float] = {}
     first_connected = loop.create_future()
 
     async def connect(endpoint: ServerAddress) -> None:
         (await connect_socket(endpoint, resolved[endpoint])).close()
-        connected.append(endpoint)
+        connect_s[endpoint] = loop.time() - began
         if not first_connected.done():
             first_connected.set_result(None)
 
@@ -37,11 +34,14 @@ async def find_nearer(current: ServerAddress, others: Sequence[ServerAddress], r
     attempts = [start_task(connect(endpoint), f"measure {endpoint}") for endpoint in resolved]
     try:
         await asyncio.wait([first_connected], timeout=TIMEOUT_S)
-        await asyncio.wait(attempts, timeout=loop.time() - began + MARGIN_S)
+        fastest_s = loop.time() - began
+        await asyncio.wait(attempts, timeout=near_limit_s(fastest_s) - fastest_s)
+        if current in connect_s:
+            await asyncio.wait(attempts, timeout=TIMEOUT_S)
     finally:
         for attempt in attempts:
             attempt.cancel()
-    return rng.choice(connected) if connected and current not in connected else None
+    return connect_s
 
 
 async def _resolve(endpoints: Sequence[ServerAddress]) -> dict[ServerAddress, Addresses]:

@@ -100,7 +100,7 @@ class DialOptions(NamedTuple):
     tls_files: TLSConfig | None = None
     """The files of `tls`, because grpcio takes no SSL context."""
     on_far: Callable[[], None] | None = None
-    """Called while a TCP connect of the built-in transport takes longer than `http2.FAR_S`."""
+    """Called while a TCP connect takes longer than `endpoint_policy.FAR_S`."""
 
     def check_process(self) -> None:
         """Raises ConfigError in a forked child of a process that has used grpcio, whose calls would wait for a thread of the parent."""

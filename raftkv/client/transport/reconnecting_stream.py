@@ -6,7 +6,7 @@
 
 Its `StreamUser` sends the first messages on each new stream, handles the received ones, and is notified of errors that no other
 endpoint could fix. Streams require a leader (metadata `hasleader`): a node that has lost its leader ends them, because it no longer
-gets any changes.
+gets any changes. A lease may not outlast the wait for an election, so a rejected stream tries the other endpoints, while calls stay.
 """
 
 import asyncio
@@ -21,6 +21,7 @@ from google.protobuf.message import DecodeError
 from raftkv.client import forked
 from raftkv.client.transport.channel import Metadata, StreamCall, error_of
 from raftkv.client.transport.endpoint import ServerAddress
+from raftkv.client.transport.endpoint_policy import is_election
 from raftkv.client.transport.retry import MAX_BACKOFF_S, backoff
 from raftkv.errors import ClientClosedError, Code, ConnectError, ConnectionBrokenError, RaftKVError, RequestError
 
@@ -77,7 +78,7 @@ FINAL_CODES = {
 class StreamContext(NamedTuple):
     """The functions and settings that a dispatcher passes to its reconnecting streams."""
 
-    open: Callable[[str, Metadata], Awaitable[tuple[StreamCall, ServerAddress]]]
+    open: Callable[[str, Metadata, ServerAddress | None], Awaitable[tuple[StreamCall, ServerAddress]]]
     switch_from: Callable[[ServerAddress, RaftKVError], None]
     responded: Callable[[ServerAddress], None]
     renew_token: Callable[[RaftKVError], bool]
@@ -128,6 +129,8 @@ class ReconnectingStream:
         self._running = False
         self._released = False
         self._failures = 0
+        self._tried: ServerAddress | None = None
+        """The last endpoint that has failed, from a rejection in an election until the next message."""
 
     @property
     def is_open(self) -> bool:
@@ -170,13 +173,14 @@ class ReconnectingStream:
             self._user.failed(error)
         finally:
             self._running = False
+            self._tried = None
 
     async def _open_once(self) -> None:
         """Opens one stream, uses it until it ends, and pauses."""
         self._released = False
         started_at = self._context.loop.time()
         try:
-            stream, endpoint = await self._context.open(self._path, self._metadata)
+            stream, endpoint = await self._context.open(self._path, self._metadata, self._tried)
         except ConnectError as unreachable:
             await self._pause(unreachable, started_at)
             return
@@ -192,6 +196,8 @@ class ReconnectingStream:
         if _is_final(failure) and not self._context.renew_token(failure):
             self._user.failed(failure)
             return
+        if self._tried is not None or is_election(failure):
+            self._tried = endpoint
         self._context.switch_from(endpoint, failure)
         await self._pause(failure, started_at)
 
@@ -227,6 +233,7 @@ class ReconnectingStream:
     async def _receive_all(self, stream: StreamCall, endpoint: ServerAddress) -> RaftKVError:
         try:
             while (message := await stream.receive()) is not None:
+                self._tried = None
                 self._context.responded(endpoint)
                 self._user.received(message)
         except ConnectionBrokenError as error:

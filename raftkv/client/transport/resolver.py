@@ -72,8 +72,14 @@ class Endpoints:
     def leave(self, endpoint: ServerAddress) -> None:
         """Called when an endpoint has failed. Makes the next one the current one, unless another call has already done so."""
         if endpoint == self.current:
-            self.current = self.all[(self.all.index(endpoint) + 1) % len(self.all)]
+            self.current = self.after(endpoint)
             self._resolve_names()
+
+    def after(self, endpoint: ServerAddress | None) -> ServerAddress:
+        """The next endpoint in the order of failover; the current one for None, or for an endpoint that was replaced."""
+        if endpoint not in self.all:
+            return self.current
+        return self.all[(self.all.index(endpoint) + 1) % len(self.all)]
 
     def prefer(self, nearer: ServerAddress, *, over: ServerAddress) -> None:
         """Switches to `nearer` if `over` is still current. It moves up in the order, so that a failover skips no endpoint."""

@@ -246,8 +246,8 @@ class WatchGrpcStream:
 
     # --- progress
 
-    async def _open(self, path: str, metadata: Metadata) -> tuple[StreamCall, ServerAddress]:
-        self._current, endpoint = await self._context.open(path, metadata)
+    async def _open(self, path: str, metadata: Metadata, after: ServerAddress | None) -> tuple[StreamCall, ServerAddress]:
+        self._current, endpoint = await self._context.open(path, metadata, after)
         return self._current, endpoint
 
     def _request_progress_regularly(self) -> None:

@@ -105,6 +105,7 @@ class Replica:
         )
         self._ticker: TimerHandle | None = None
         self._ticked_at = components.clock.now()
+        self._leaderless_ticks = 0
         # Numbers must be unique across restarts, because entries and responses with earlier ones may still arrive.
         first_number = components.rng.getrandbits(43) << 20
         limits = {"limit": settings.max_pending, "timeout_s": settings.timeout_s}
@@ -234,6 +235,11 @@ class Replica:
     def leader(self) -> int:
         """The leader that this node knows, or NO_NODE."""
         return self._raft.leader
+
+    @property
+    def leaderless_timeouts(self) -> int:
+        """For how many whole election timeouts this node has known no leader. Clients distinguish a partition from an election by it."""
+        return int(self._leaderless_ticks * self.settings.tick_s / self.settings.election_timeout_s)
 
     @property
     def is_leader(self) -> bool:
@@ -763,6 +769,7 @@ class Replica:
         self._reads.expire(now)
         self._work.applier.views.expire(now)
         self.peer_rpc.expire()
+        self._leaderless_ticks = 0 if self.leader else self._leaderless_ticks + 1
         self._leader_client.retry()
         self.known_commands.poll()
         self.wake()

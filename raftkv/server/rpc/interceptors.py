@@ -135,7 +135,9 @@ def with_interceptors(method: RpcMethod, replica: Replica, authorizer: Authorize
 
     def checked(request: Any, call: Call) -> Any:
         if needs_leader(call.metadata) and not replica.leader:
-            raise NoLeaderError
+            rejection = NoLeaderError()
+            rejection.election_timeouts = replica.leaderless_timeouts
+            raise rejection
         if replica.is_learner and not for_learners and not (type(request) is RangeRequest and request.serializable):
             raise LearnerError
         if not replica.has_state and needs_state:

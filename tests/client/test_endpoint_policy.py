@@ -1,0 +1,66 @@
+"""The times of the policy for choosing an endpoint. tests/sim/test_endpoint_choice.py runs it against members."""
+
+from math import inf
+from random import Random
+
+import pytest
+
+from raftkv.client.transport.endpoint import parse_endpoints
+from raftkv.client.transport.endpoint_policy import EndpointPolicy
+from raftkv.errors import NoLeaderError
+
+ALL = NEAR, FAR = parse_endpoints("near:1,far:1")
+
+
+@pytest.fixture
+def policy():
+    policy = EndpointPolicy(Random(0))
+    policy.found_far(FAR)
+    return policy
+
+
+def next_probe_s(policy, now):
+    return next(later for later in range(1000) if policy.begin_probe(FAR, ALL, now + later))
+
+
+@pytest.mark.parametrize(
+    ("reported", "timeout", "waits_s"), [(None, 1, 0.5), (None, 5, 2.5), (None, inf, 3), (0, 1, 0.5), (2, 60, 30), (3, 5, 0)]
+)
+def test_a_call_waits_at_most_half_of_its_timeout(policy, reported, timeout, waits_s):
+    failure, now = NoLeaderError(), 0
+    failure.election_timeouts = reported
+    while pause_s := policy.election_pause_s(failure, now=now, deadline=timeout):
+        now += pause_s
+    assert waits_s - 0.01 <= now <= waits_s
+
+
+@pytest.mark.parametrize("by_quorum", [True, False])
+def test_cancelled_calls_share_their_wait_until_a_quorum_responds(policy, by_quorum):
+    policy.election_pause_s(NoLeaderError(), now=0, deadline=5)
+    policy.served(NEAR, 1, by_quorum=by_quorum)
+    assert bool(policy.election_pause_s(NoLeaderError(), now=10, deadline=15)) == by_quorum
+
+
+def test_failed_returns_back_off_until_one_lasts(policy):
+    waits_s = []
+    for now in range(0, 8000, 1000):
+        policy.left(NEAR, ALL, now)
+        waits_s.append(next_probe_s(policy, now))
+        policy.returned(NEAR, now + 700)
+        policy.served(NEAR, now + 701, by_quorum=True)
+    assert waits_s == [15, 30, 60, 120, 240, 480, 600, 600]
+    policy.served(NEAR, 8000, by_quorum=True)
+    policy.left(NEAR, ALL, 8000)
+    assert next_probe_s(policy, 8000) == 15
+
+
+@pytest.mark.parametrize(("connect_s", "expected_s"), [({FAR: 0.1, NEAR: 0.09}, 600), ({FAR: 0.1}, 15), ({}, 15)])
+def test_a_client_that_is_far_from_all_members_rarely_probes(policy, connect_s, expected_s):
+    assert policy.begin_probe(FAR, ALL, 0)
+    assert not policy.choose_nearer(FAR, ALL, connect_s, 0)
+    assert next_probe_s(policy, 0) == expected_s
+
+
+def test_one_slow_connect_causes_only_one_probe(policy):
+    assert not policy.choose_nearer(FAR, ALL, {FAR: 0.001}, 0)
+    assert not policy.begin_probe(FAR, ALL, 10_000)
