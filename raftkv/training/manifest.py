@@ -326,7 +326,7 @@ def _known(kind: type, content: dict[str, Any]) -> dict[str, Any]:
 
 
 def _summary(path: str) -> str:
-    with storage.open_file(path) as file:
+    with storage.open_ends(path) as file:
         checksum = zlib.crc32(file.read(CHECKED_BYTES))
         size = file.seek(0, os.SEEK_END)
         file.seek(max(0, size - CHECKED_BYTES))
@@ -342,7 +342,7 @@ def _compare(found: str, saved: str) -> str:
 
 def _is_whole_zip(path: str) -> bool:
     try:
-        with storage.open_file(path) as file:
+        with storage.open_ends(path) as file:
             return file.read(len(_ZIP_START)) == _ZIP_START and not _truncation(path)
     except FileNotFoundError:
         return False
@@ -350,7 +350,7 @@ def _is_whole_zip(path: str) -> bool:
 
 def _truncation(path: str, *, may_be_empty: bool = True) -> str:
     """For checkpoints without a manifest: torch.save writes zip files, and safetensors begin with the offsets of their tensors."""
-    with storage.open_file(path) as file:
+    with storage.open_ends(path) as file:
         start, size = file.read(8), file.seek(0, os.SEEK_END)
         if start.startswith(_ZIP_START):
             file.seek(max(0, size - _ZIP_END_BYTES))
