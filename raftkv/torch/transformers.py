@@ -2,7 +2,7 @@
 
 import posixpath
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext
 from dataclasses import replace
 from functools import partial, wraps
 from pathlib import Path
@@ -422,7 +422,9 @@ class RaftkvCallback(TrainerCallback):
             old = [each for each in saves.beyond(limit) if each.location != best]
             saves.delete(old, f"it is beyond save_total_limit={limit}")
         elif trainer.args.should_save:
-            private.rotate(trainer, self._folder, by_time=not is_older(transformers.__version__, OLDEST))
+            with saves.removing() if limit > 0 else nullcontext():
+                private.rotate(trainer, self._folder, by_time=not is_older(transformers.__version__, OLDEST))
+            saves.forget_removed()
 
 
 def _has_lost_patience(trainer: Trainer) -> bool:

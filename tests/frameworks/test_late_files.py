@@ -207,3 +207,17 @@ def test_keep_warns_and_deletes_nothing_at_a_url(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, loop)
     assert "keep=1 has no effect on a URL" in job.run(folder_of="memory://saved", keep=1).output
     assert [each.step for each in job.checkpoints()] == [3, 2, 1]
+
+
+@pytest.mark.parametrize("framework", ["transformers", "lightning"])
+def test_a_frameworks_rotation_discards_the_records_of_what_it_has_deleted_and_not_of_absent_files(
+    endpoints, tmp_path, framework
+):
+    def hide_step_2(step):
+        if step == 3:
+            (path,) = [*Path().glob("saved/checkpoint-2"), *Path().glob("saved/**/*step=2.ckpt")]
+            path.rename("elsewhere")
+
+    job = Job(endpoints, tmp_path, framework, save_every=2, before_optimizer=hide_step_2)
+    job.run()
+    assert [each.step for each in job.checkpoints()] == [12, 10, 2]

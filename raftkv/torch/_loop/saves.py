@@ -6,8 +6,8 @@ never deleted, and a save that the resume has skipped stays until one of its ste
 
 import posixpath
 import re
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from itertools import takewhile
 from typing import Any
@@ -47,6 +47,8 @@ class Saves:
         """As in `Choice`, until they are superseded."""
         self._complete_serial = 0
         """No checkpoint with a higher one was seen complete."""
+        self._removed: set[int] = set()
+        """The serial numbers of the `checkpoints` that the framework has deleted within `removing`."""
         self.workers_may_stay = True
         self.world = program.place.token
         """For the names of checkpoints. After `claim_folder`, no other world of any cluster has this number."""
@@ -153,6 +155,7 @@ class Saves:
         """Makes a recorded checkpoint the latest."""
         self.checkpoints = [saved, *(each for each in self.checkpoints if each.location != saved.location)]
         self.skipped = without(self.skipped, [saved])
+        self.forget_removed()
         self._find_complete()
         self._delete_superseded()
         self.delete_replaced()
@@ -277,8 +280,28 @@ class Saves:
             return
         for each in own:
             manifest.remove(each.location, reason)
+        self._discard([each for each in own if not storage.exists(each.location)])
+
+    @contextmanager
+    def removing(self, location: str | None = None) -> Iterator[None]:
+        """For the framework's deletion of this checkpoint, or of any. What was absent before may only be invisible. Any thread."""
+        named = [each for each in self.checkpoints if self.writes and each.serial and location in {None, each.location}]
+        present = [each for each in named if storage.exists(each.location)]
+        yield
+        self._removed.update([each.serial for each in present if not storage.exists(each.location)])
+
+    def forget_removed(self) -> None:
+        """Follows `removing`, on the training's thread. The latest stays listed, because all workers must agree on it."""
+        old = [each for each in self.checkpoints[1:] if each.serial in self._removed]
+        self._removed.difference_update([each.serial for each in old])
+        self.checkpoints = without(self.checkpoints, old)
+        self._discard(old)
+
+    def _discard(self, deleted: Sequence[Manifest]) -> None:
+        """Discards the cluster's records of those steps that have no other checkpoint."""
+        own = [each for each in deleted if each.job == self.training.job and world_rank() == 0]
         recorded = {each.job_step for each in own if each.survivor != OFFERED and not (each.unfinished or each.scattered)}
-        for step in sorted(recorded - {each.job_step for each in self.checkpoints}):
+        for step in sorted(recorded - {each.job_step for each in self.checkpoints + self.skipped}):
             self._job.discard(step, wait=0)
 
     def _may_delete(self, saved: Manifest) -> bool:
