@@ -188,10 +188,7 @@ def counting_downloads():
     storage.write_file(url, content.getvalue())
     events = storage.remote(url).s3.meta.events
     events.register("after-call.s3.GetObject", lambda parsed, **_: sizes.append(parsed["ContentLength"]))
-    with storage.open_ends(url) as file:
-        file.read(manifest.CHECKED_BYTES)
-        file.seek(-manifest.CHECKED_BYTES, os.SEEK_END)
-        file.read()
+    manifest.summarize(url)
     note("checksum", sizes)
     sizes.clear()
     with storage.open_file(url) as file:
