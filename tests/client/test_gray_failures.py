@@ -62,7 +62,8 @@ async def test_a_call_that_needs_a_quorum_leaves_partitioned_members_at_once(ser
     assert requests(servers) == [1, 1, 1]
 
 
-async def test_during_an_outage_a_call_tries_each_endpoint_once_and_then_waits(servers):
+async def test_during_an_outage_a_call_tries_each_endpoint_once_and_then_waits(servers, monkeypatch):
+    monkeypatch.setattr(endpoint_policy, "OUTAGE_S", 0)
     changes = []
     async with client_of(servers) as client:
         await client.get("a")
@@ -160,7 +161,8 @@ async def test_local_calls_stay_at_a_member_without_a_leader(servers):
 @pytest.mark.parametrize(
     ("without_leader", "serializable", "expected"), [(2, False, [1, 1, 1]), (3, False, [2, 1, 1]), (1, True, [1, 0, 0])]
 )
-async def test_a_streamed_range_seeks_a_leader_as_other_reads_do(servers, without_leader, serializable, expected):
+async def test_a_streamed_range_seeks_a_leader_as_other_reads_do(servers, without_leader, serializable, expected, monkeypatch):
+    monkeypatch.setattr(endpoint_policy, "OUTAGE_S", 0)
     for server in servers[:without_leader]:
         server.script = leaderless
     async with client_of(servers) as client:

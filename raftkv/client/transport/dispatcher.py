@@ -4,7 +4,7 @@ Calls use one endpoint at a time (`resolver`), and `endpoint_policy` decides whe
 and explains why that is safe.
 
 A member that is partitioned from the others still responds, but holds calls until it has a leader. So a call that needs a quorum carries
-`hasleader`, and is rejected instead. If it comes back to an endpoint that it has left for that reason, it waits there.
+`hasleader`, and is rejected instead. Only in an outage does it wait at a member.
 
 The metadata `raftkv-version` in a response shows that the server is raftkv. If there has been no response yet when a write is in
 doubt, the dispatcher makes a read first. All endpoints of a client belong to one cluster, so one response is enough.
@@ -13,7 +13,7 @@ doubt, the dispatcher makes a read first. All endpoints of a client belong to on
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from functools import partial
 from math import isinf
@@ -28,7 +28,7 @@ from raftkv.client.transport.channel import CallResult, Channel, Metadata, Strea
 from raftkv.client.transport.connection_status import ConnectionTracker
 from raftkv.client.transport.credentials import MAX_RENEWALS, TOKEN_ERRORS, AuthenticatedStream, Credentials
 from raftkv.client.transport.endpoint import ServerAddress
-from raftkv.client.transport.endpoint_policy import EndpointPolicy, is_election, stays_after
+from raftkv.client.transport.endpoint_policy import MAX_PAUSE_S, EndpointPolicy, is_election, stays_after
 from raftkv.client.transport.http2 import Http2Channel
 from raftkv.client.transport.lease_keepalive import KeepaliveStream
 from raftkv.client.transport.method import AUTHENTICATE, MEMBER_LIST, STATUS, UPDATE, Method, Repeat, Response, needs_quorum
@@ -36,6 +36,7 @@ from raftkv.client.transport.nearest import measure_connects
 from raftkv.client.transport.reconnecting_stream import NEEDS_LEADER, BackgroundTasks, StreamContext
 from raftkv.client.transport.resolver import Endpoints, Resolve
 from raftkv.client.transport.retry import (
+    MAX_BACKOFF_S,
     MAX_OVERLOAD_BACKOFF_S,
     REJECTED_FOR_ROLE,
     ROLE_ATTEMPTS,
@@ -104,11 +105,10 @@ class _PendingCall:
     queued: bool = False
     """It waits for earlier writes of this client."""
     seeks_leader: bool = False
-    leaderless: tuple[ServerAddress, ...] = ()
+    waits_at_member: bool = False
+    """The last attempt had no `hasleader`, although the call seeks a leader."""
+    leaderless: list[ServerAddress] = field(default_factory=list)
     """The endpoints that it has left because they have no leader."""
-
-    def requires_leader_at(self, endpoint: ServerAddress) -> bool:
-        return self.seeks_leader and endpoint not in self.leaderless
 
     def would_never_end(self, failure: RaftKVError) -> bool:
         """Whether only a new role of the chosen member could end its retries."""
@@ -311,9 +311,11 @@ class CallDispatcher:
         await self._endpoints.wait_resolved()
         endpoints = len(self._endpoints.all)
         seeks_leader = endpoints > 1 and needs_quorum(path, request, metadata)
-        visits = endpoints if seeks_leader else 0
+        leaderless: list[ServerAddress] = []
+        visits = 0
         while True:
-            stream, endpoint = await self.stream(path, (*metadata, *NEEDS_LEADER) if visits else metadata)
+            requires_leader = seeks_leader and (visits < endpoints or not self._waits_at_member(leaderless, deadline))
+            stream, endpoint = await self.stream(path, (*metadata, *NEEDS_LEADER) if requires_leader else metadata)
             try:
                 await stream.send(request.SerializeToString())
                 stream.end()
@@ -325,11 +327,11 @@ class CallDispatcher:
                 self.served(endpoint, by_quorum=seeks_leader)
                 return stream, body
             failure = error_of(stream.result)
-            if not visits or not isinstance(failure, NoLeaderError):
+            if not requires_leader or not isinstance(failure, NoLeaderError):
                 return stream, body
             stream.cancel()
-            if not await self._wait_for_election(endpoint, failure, deadline):
-                visits -= 1
+            if not await self._wait_for_election(endpoint, failure, deadline, leaderless):
+                visits += 1
 
     async def _open_stream(self, channel: Channel, path: str, metadata: Metadata) -> StreamCall:
         credentials = self._credentials
@@ -439,7 +441,8 @@ class CallDispatcher:
             except RequestError as failure:
                 return failure
             metadata = (*metadata, *call.identity)
-        if call.requires_leader_at(channel.endpoint):
+        call.waits_at_member = channel.endpoint in call.leaderless and self._waits_at_member(call.leaderless, call.deadline)
+        if call.seeks_leader and not call.waits_at_member:
             metadata = (*metadata, *NEEDS_LEADER)
         attempt = UnaryCall(call.path, call.body, metadata, call.deadline - self.loop.time())
         attempt.only_here = call.channel is not None
@@ -467,9 +470,8 @@ class CallDispatcher:
                 if call.renewals > 1:
                     await asyncio.sleep(backoff(call.renewals, self.rng))
                 return
-        if isinstance(failure, NoLeaderError) and call.requires_leader_at(channel.endpoint):
-            if not await self._wait_for_election(channel.endpoint, failure, call.deadline):
-                call.leaderless += (channel.endpoint,)
+        if isinstance(failure, NoLeaderError) and call.seeks_leader and not call.waits_at_member:
+            if not await self._wait_for_election(channel.endpoint, failure, call.deadline, call.leaderless):
                 call.failures.add(failure, in_doubt=False)
             return
         decision = retry_decision(failure, call.repeat)
@@ -529,7 +531,8 @@ class CallDispatcher:
         if isinstance(failure, TooManyRequestsError):
             await asyncio.sleep(backoff(call.failures.count, self.rng, MAX_OVERLOAD_BACKOFF_S))
         elif position == 0 or not isinstance(failure, ConnectionBrokenError):
-            await asyncio.sleep(backoff(rounds, self.rng))
+            limit_s = MAX_PAUSE_S if call.leaderless and not isinf(call.deadline) else MAX_BACKOFF_S
+            await asyncio.sleep(backoff(rounds, self.rng, limit_s))
 
     # --- endpoints
 
@@ -547,14 +550,23 @@ class CallDispatcher:
             self._policy.left(endpoint, self._endpoints.all, self.loop.time())
             self._endpoints.leave(endpoint)
 
-    async def _wait_for_election(self, endpoint: ServerAddress, failure: NoLeaderError, deadline: float) -> bool:
-        """Pauses, or leaves the endpoint and returns False. Neither counts as a failure of the connection."""
+    async def _wait_for_election(
+        self, endpoint: ServerAddress, failure: NoLeaderError, deadline: float, leaderless: list[ServerAddress]
+    ) -> bool:
+        """Pauses; or leaves the endpoint, adds it to `leaderless`, and returns False. Neither is a failure of the connection."""
         pause_s = self._policy.election_pause_s(failure, now=self.loop.time(), deadline=deadline)
-        if pause_s is None:
-            self._leave(endpoint)
-            return False
-        await asyncio.sleep(pause_s)
-        return True
+        if pause_s is not None:
+            await asyncio.sleep(pause_s)
+            return True
+        self._leave(endpoint)
+        if endpoint in leaderless:
+            await asyncio.sleep(self.rng.uniform(MAX_PAUSE_S / 2, MAX_PAUSE_S))
+        else:
+            leaderless.append(endpoint)
+        return False
+
+    def _waits_at_member(self, leaderless: Sequence[ServerAddress], deadline: float) -> bool:
+        return self._policy.waits_at_member(len(leaderless), now=self.loop.time(), deadline=deadline)
 
     def _found_far(self, endpoint: ServerAddress) -> None:
         if endpoint in self._endpoints.all:

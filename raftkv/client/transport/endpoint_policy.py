@@ -5,6 +5,7 @@
     ... for PARTITIONED_TIMEOUTS election timeouts, it reports  leaves
     ... for UNREPORTED_WAIT_S, and reports nothing              leaves
     ... for as long as the call has left                        leaves, so a call spends at most half of its timeout on waiting
+    ... and neither has any other                               tries them in turn, until `waits_at_member`
     rejects a call as overloaded                                stays for OVERLOADED_ATTEMPTS
     fails in another way, or is silent                          leaves
     is far                                                      probes, and moves to a much nearer member that a quorum confirms
@@ -28,6 +29,9 @@ UNREPORTED_WAIT_S = 3.0
 MIN_PAUSE_S = 0.01
 MAX_PAUSE_S = 0.25
 """Between attempts in an election. The pauses grow with its duration, because a leader transfer takes only milliseconds."""
+OUTAGE_S = 10.0
+"""After this time without a leader, repeating calls only adds load."""
+LAST_ATTEMPT_S = 2 * MAX_PAUSE_S
 OVERLOADED_ATTEMPTS = 4
 """Attempts at an endpoint that responds "too many requests", before the next one is used. A new connection costs the cluster more
 than a repeated request, and if thousands of clients start at once, each would connect to every node.
@@ -100,6 +104,15 @@ class EndpointPolicy:
             return None
         pause_s = min(MIN_PAUSE_S + (now - since) / 2, MAX_PAUSE_S, leave_at - now)
         return self._rng.uniform(pause_s / 2, pause_s)
+
+    def waits_at_member(self, leaderless: int, *, now: float, deadline: float) -> bool:
+        """Whether a call that has found this many members without a leader, and none with one, lets the next hold it.
+
+        That member may be the partitioned one, where the call would miss the end of a long election.
+        """
+        if leaderless == 1 or deadline - now <= LAST_ATTEMPT_S:
+            return True
+        return self._leaderless_since is not None and now - self._leaderless_since >= OUTAGE_S
 
     def served(self, current: ServerAddress, now: float, *, by_quorum: bool) -> None:
         """Called when the current endpoint has responded to a call."""
