@@ -89,6 +89,8 @@ class PacketFaults(Fault):
     """Added to the delay, uniformly random for each message, so messages can overtake each other."""
     loss: float = 0.0
     duplication: float = 0.0
+    bytes_per_s: float = 0.0
+    """The bandwidth of each link, only in the simulator; 0: unlimited."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,11 +6,23 @@ that receives one entry at a time always lags. Such settings find more bugs than
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import permutations
 from random import Random
 from typing import Any
 
 from raftkv.server.raft.config import Config
-from raftkv_chaos.faults import AFTER_RESPONSE, CLIENTS, LEADER, Crash, Fault, FrozenMachine, LostVolume, MemberChange, Pause
+from raftkv_chaos.faults import (
+    AFTER_RESPONSE,
+    CLIENTS,
+    LEADER,
+    Crash,
+    Fault,
+    FrozenMachine,
+    LostVolume,
+    MemberChange,
+    PacketFaults,
+    Pause,
+)
 from raftkv_chaos.schedule import KINDS, Schedule, draw_schedule
 from raftkv_chaos.sim.swarm import SCRIPTS_KIND, SCRIPTS_SHARE, STORE_KINDS, TRAINING_KINDS, draw_clients
 from raftkv_chaos.sim.thresholds import (
@@ -39,6 +51,11 @@ MAX_GROWN_NODES = 5
 GROWTH_BEGINS_S = 0.3
 GROWTH_FRACTION = 0.6
 """The fraction of the run in which such a cluster grows. In the rest it shrinks."""
+VARIANT_SHARE = 0.15
+"""Of the seeds, for each of: leader priorities, a falling bandwidth, several plain renewals."""
+VARIANT_SALT = 41584
+"""Chosen so that the seeds that tests/sim/test_seeds.py names draw no variant."""
+FALLING_BYTES_PER_S = (100_000.0, 10_000.0, 2000.0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,6 +85,8 @@ class Knobs:
     quota_bytes: int | None = None
     traced_share: float = 0.0
     probes: bool = False
+    leader_priorities: tuple[int, ...] = (0,)
+    """Of the machines in turn. They need `probes`."""
     knows_job_rules: bool = True
     """False: it reports that it lacks the newest commands, as the last release does, so jobs keep that release's rules."""
     max_pending: int = 20_000
@@ -115,6 +134,8 @@ class Traffic:
     queue_workers: int
     sharers: int = 0
     """The number of programs with the other recipes; in the workload API, with random calls."""
+    plain_renewals: int = 1
+    """How often a lease that is bound to a connection is also renewed without that binding."""
 
     @property
     def clients(self) -> int:
@@ -245,7 +266,7 @@ def draw_setup(
         traffic = replace(traffic, lockers=0, campaigners=0, queue_workers=0, sharers=0, bound_leaseholders=0)
     training_traffic = _draw_training_traffic(Random(f"raftkv-chaos training {seed}")) if workload == TRAINING else None
     kept_worlds = draw_kept_worlds(Random(f"raftkv-chaos worlds {seed}")) if workload in {API, TRAINING} else {}
-    return Setup(
+    setup = Setup(
         workload=workload,
         nodes=count,
         knobs=knobs,
@@ -258,6 +279,39 @@ def draw_setup(
         thresholds=thresholds,
         limits=kept_worlds | (draw_limits(rng) if workload == API else draw_client_thresholds(rng)),
     )
+    if workload not in {STORE, TRAINING}:
+        return setup
+    return _with_variants(setup, kinds, Random(f"raftkv-chaos variants {VARIANT_SALT} {seed}"))
+
+
+def _with_variants(setup: Setup, kinds: Sequence[str], rng: Random) -> Setup:
+    """Adds rare settings and faults. A seed that draws none runs as it would without this function."""
+    priorities, bandwidth, renewals = (rng.random() < VARIANT_SHARE for _ in range(3))
+    if priorities and "admin" in kinds:
+        knobs, newer = (
+            replace(each, probes=True, leader_priorities=tuple(rng.sample((0, 0, 1, 1, 2), 3)))
+            for each in (setup.knobs, setup.newer)
+        )
+        limits = {**setup.limits, "replica.leader_priority.STABLE_S": rng.choice((1, 3))}
+        setup = replace(setup, knobs=knobs, newer=newer, limits=limits)
+    if bandwidth and "weather" in kinds and setup.nodes > 1:
+        setup = replace(setup, schedule=_with_falling_bandwidth(setup.schedule, setup.nodes, rng))
+    if renewals:
+        setup = replace(setup, traffic=replace(setup.traffic, plain_renewals=rng.randint(2, 4)))
+    return setup
+
+
+def _with_falling_bandwidth(schedule: Schedule, nodes: int, rng: Random) -> Schedule:
+    """Lets the links between one node and its peers lose bandwidth in steps, for half of the run."""
+    node = rng.randint(1, nodes)
+    links = tuple(link for link in permutations(range(1, nodes + 1), 2) if node in link)
+    first_s = rng.uniform(0, schedule.duration_s / 2)
+    step_s = round(schedule.duration_s / 2 / len(FALLING_BYTES_PER_S), 3)
+    steps = [
+        PacketFaults(at_s=round(first_s + step * step_s, 3), for_s=step_s, links=links, delay_s=0.02, bytes_per_s=rate)
+        for step, rate in enumerate(FALLING_BYTES_PER_S)
+    ]
+    return replace(schedule, faults=tuple(sorted((*schedule.faults, *steps), key=lambda fault: fault.at_s)))
 
 
 def _draw_swarm(seed: int, kinds: Sequence[str], nodes: int | None, duration_s: float) -> Setup:

@@ -33,6 +33,7 @@ from raftkv_chaos.sim.checks.convergence import (
 from raftkv_chaos.sim.checks.divergence import check_divergence_is_noticed
 from raftkv_chaos.sim.checks.health import Health
 from raftkv_chaos.sim.checks.judge import Verdicts, judge
+from raftkv_chaos.sim.checks.majority_clients import check_majority_clients
 from raftkv_chaos.sim.checks.memory import check_memory_at_random
 from raftkv_chaos.sim.checks.reference import judge_api
 from raftkv_chaos.sim.checks.slow_links import check_slow_links
@@ -293,9 +294,15 @@ class _Run:
         self._recorder.note("receive", "end", "watch", {"kind": "final", "revision": revision})
         for task in client_tasks:
             task.cancel()
+        await self._check_recovered_cluster()
+
+    async def _check_recovered_cluster(self) -> None:
+        """Runs the checks that inject a fault of their own."""
         await check_slow_links(self._cluster, random.Random(f"raftkv-chaos slow links {self._seed}"))
         if self._setup.workload == API:
             await check_divergence_is_noticed(self._cluster, self._fork())
+        elif self._setup.workload == STORE and self._setup.schedule.faults:
+            await check_majority_clients(self._cluster, random.Random(f"raftkv-chaos majority {self._seed}"))
 
     async def _wait_for_programs(self) -> None:
         """Checks that every call of the real client returns in the end."""

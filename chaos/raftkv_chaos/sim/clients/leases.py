@@ -163,9 +163,12 @@ class BoundLeaseholder(Leaseholder):
         self._disconnect()
 
     async def _renew_in_both_ways(self, lease: int) -> None:
-        """The end of the connection must not shorten the plain renewal. No further renewal follows, because it would hide that."""
+        """The end of the connection must not shorten a plain renewal. No further renewal follows, because it would hide that."""
         for plain in self.rng.sample((True, False), 2):
             await self.keep_alive(lease, plain=plain)
+        for _ in range(self.traffic.plain_renewals - 1):
+            await asyncio.sleep(self.rng.uniform(0.0, self.ttl_s / 2))
+            await self.keep_alive(lease, plain=True)
         self._disconnect()
 
     async def renew(self, lease: int) -> int:

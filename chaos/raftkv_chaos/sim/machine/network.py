@@ -34,6 +34,8 @@ LATENCY_S = (0.0002, 0.002)
 STREAM_TIMEOUT_S = 5.0
 """A snapshot stream fails after its link has been cut or clogged for this time."""
 POLL_INTERVAL_S = 0.1
+MAX_QUEUE_S = 2.0
+"""Bounds the wait for a link with little bandwidth, so that its backlog ends soon after the fault."""
 _TRACE_HEADER = Struct("<dqq")
 ORDER_GAP_S = 1e-9
 """The least interval between two messages of a connection, because timers with the same time have no defined order."""
@@ -87,6 +89,7 @@ class SimNetwork:
         self._held: dict[Link, list[tuple[Callable[..., object], tuple[Any, ...]]]] = {}
         """Between clients and nodes: callbacks that wait until the link works again."""
         self._last: dict[Link, float] = {}
+        self._busy_until: dict[Link, float] = {}
         self._removed: dict[int, frozenset[int]] = {}
         self.trace = 0
         """A checksum of all deliveries and their times."""
@@ -169,6 +172,17 @@ class SimNetwork:
                 delay_s += retransmit_s
         return delay_s
 
+    def transmit(self, link: Link, size: int) -> float:
+        """Queues bytes on a link. Returns the seconds until its bandwidth has let them pass."""
+        rates = [faults.bytes_per_s for faults in self._faults_on(link) if faults.bytes_per_s]
+        if not rates:
+            return 0.0
+        now = self._loop.time()
+        queued_s = max(0.0, self._busy_until.get(link, now) - now)
+        delay_s = min(queued_s + size / min(rates), MAX_QUEUE_S)
+        self._busy_until[link] = now + delay_s
+        return delay_s
+
     def arrived(self, link: Link, data: bytes) -> None:
         """Adds a delivery to the trace."""
         self.trace = zlib.crc32(data, zlib.crc32(_TRACE_HEADER.pack(self._loop.time(), *link), self.trace))
@@ -230,6 +244,7 @@ class SimNetwork:
     def _schedule_delivery(self, link: Link, target: int, frame: bytes, active_faults: list[PacketFaults]) -> None:
         arrival = self._loop.time() + self._latency_s()
         if active_faults:
+            arrival += self.transmit(link, len(frame))
             for faults in active_faults:
                 arrival += faults.delay_s + faults.jitter_s * self._rng.random()
         else:

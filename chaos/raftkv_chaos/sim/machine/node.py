@@ -170,7 +170,8 @@ class NodeInstance:
         config = knobs.raft(self.member_id)
         components = load_components(self.engine, self.storage, self.time, config, raft_rng=raft_rng, rng=replica_rng)
         self.machine, self.raft = components.machine, components.raft
-        self.replica = Replica(_settings(environment.cluster_id, self.member_id, knobs), components, self.time, self.tasks)  # type: ignore[arg-type] # the part of a loop that it uses
+        settings = _settings(environment.cluster_id, machine, knobs)
+        self.replica = Replica(settings, components, self.time, self.tasks)  # type: ignore[arg-type] # the part of a loop that it uses
         self.replica.failed.add_done_callback(self._on_replica_failure)
         if not knobs.knows_job_rules:
             del self.replica.peer_rpc._handlers[PeerMethod.NEWEST_COMMAND]
@@ -208,7 +209,10 @@ class NodeInstance:
         yield checker.initial_check()
         yield checker.periodic_check(2 * knobs.corrupt_check_s, knobs.corrupt_check_s)
         if knobs.probes:
-            yield PeerProber(replica, self.time, self.time.now, __version__).run()
+            prober = PeerProber(replica, self.time, self.time.now, __version__)
+            yield prober.run()
+            if any(knobs.leader_priorities):
+                yield replica.priority.run(prober.reaches_quorum)
         if knobs.retained_s:
             yield run_auto_compaction(replica, PeriodicCompactor(knobs.retained_s, lambda: replica.store.revision, self.time))
         elif knobs.retained_revisions:
@@ -274,11 +278,13 @@ class NodeInstance:
             self._environment.on_exit(self, error)
 
 
-def _settings(cluster_id: int, member_id: int, knobs: Knobs) -> ReplicaSettings:
+def _settings(cluster_id: int, machine: "SimMachine", knobs: Knobs) -> ReplicaSettings:
     return ReplicaSettings(
         cluster_id=cluster_id,
-        node_id=member_id,
+        node_id=machine.member_id,
         tick_s=knobs.tick_s,
+        election_timeout_s=knobs.election_timeout_s,
+        leader_priority=knobs.leader_priorities[(machine.number - 1) % len(knobs.leader_priorities)],
         snapshot_count=knobs.snapshot_count,
         catch_up_entries=knobs.catch_up_entries,
         max_pending=knobs.max_pending,

@@ -196,7 +196,7 @@ class ConnectionEnd(asyncio.Transport):
                 break
             data = self._take()
             self._unacknowledged = self._unacknowledged or not sockets.passes(self._target, source)
-            arrival = max(sockets.arrival((source, self._target)), self._last_arrival + ORDER_GAP_S)
+            arrival = max(sockets.arrival((source, self._target), len(data or b"")), self._last_arrival + ORDER_GAP_S)
             self._last_arrival = arrival
             sockets.loop.call_at(arrival, self.other._arrive, data)
             if data is None:
@@ -406,9 +406,10 @@ class Sockets:
         """Returns the latency of a packet without faults."""
         return self.rng.uniform(*LATENCY_S)
 
-    def arrival(self, link: tuple[int, int]) -> float:
+    def arrival(self, link: tuple[int, int], size: int) -> float:
         """Returns the time at which data that is sent now arrives."""
-        return self.loop.time() + self.latency_s() + self.network.extra_delay_s(link, RETRANSMIT_S)
+        sent_at = self.loop.time() + self.network.transmit(link, size)
+        return sent_at + self.latency_s() + self.network.extra_delay_s(link, RETRANSMIT_S)
 
 
 class SocketTransport:
