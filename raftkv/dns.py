@@ -7,17 +7,27 @@ share the pending lookup of a name, and the result of a slow lookup stands in fo
     attempts  |-- 2 s --|-- 2 s --|  |-| connects to the first result     | the second one finds a server that has moved
 
 The result of a quick lookup is never reused.
+
+A call of getaddrinfo cannot be cancelled, so each gets a daemon thread to itself. The threads of an event loop would let one hanging name
+delay all others, because libuv runs only two lookups at once, and delay the exit, because both libuv and asyncio join them.
 """
 
 import asyncio
 import socket
-from collections.abc import Sequence
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from queue import SimpleQueue
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 SLOW_S = 0.25
 MAX_AGE_S = 30.0
 """Of a reused result. Another server may get the address later."""
+RESERVED_THREADS = 4
+"""A hanging name occupies two."""
+_STANDARD_LOOPS = ("asyncio.base_events", "uvloop.loop")
+"""Any other `getaddrinfo` of a loop is used as it is: the simulator's, the blocking client's, or one of the program."""
 
 Addresses = Sequence[tuple[int, Any]]
 """Address families and socket addresses, in the order that the system prefers."""
@@ -28,12 +38,77 @@ class _SlowResult(NamedTuple):
     expires_at: float
 
 
+class _Threads:
+    """Runs the calls of getaddrinfo for one event loop: in an idle reserved thread, or else in a new one that ends with its call."""
+
+    def __init__(self) -> None:
+        self._queue: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._reserved = 0
+        self._queued: set[asyncio.Future[Sequence[Any] | Exception]] = set()
+        """The outcomes of the calls that occupy a reserved thread, or wait for one."""
+
+    def reserve(self) -> None:
+        while self._reserved < RESERVED_THREADS and _start_thread(self._serve):
+            self._reserved += 1
+
+    def release(self) -> None:
+        for _ in range(self._reserved):
+            self._queue.put(None)
+        self._reserved = 0
+        self._queued.clear()  # they would keep the loop alive
+
+    def _serve(self) -> None:
+        for call in iter(self._queue.get, None):
+            call()
+
+    async def getaddrinfo(self, host: str, port: int) -> Sequence[Any]:
+        loop = asyncio.get_running_loop()
+        outcome: asyncio.Future[Sequence[Any] | Exception] = loop.create_future()
+
+        def call() -> None:
+            found: Sequence[Any] | Exception
+            try:
+                found = socket.getaddrinfo(host, port, 0, socket.SOCK_STREAM, 0, 0)
+            except Exception as error:  # noqa: BLE001   # the caller gets it
+                found = error
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(outcome.set_result, found)
+
+        is_standard = getattr(loop.getaddrinfo, "__module__", None) in _STANDARD_LOOPS
+        if not is_standard or not self._submit(call, outcome):
+            return await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        result = await asyncio.shield(outcome)
+        if isinstance(result, Exception):
+            raise result
+        return result
+
+    def _submit(self, call: Callable[[], None], outcome: asyncio.Future[Sequence[Any] | Exception]) -> bool:
+        """Returns False if no thread is reserved and none can be started."""
+        if len(self._queued) >= self._reserved and _start_thread(call):
+            return True
+        if not self._reserved:
+            return False
+        self._queued.add(outcome)
+        outcome.add_done_callback(self._queued.discard)
+        self._queue.put(call)
+        return True
+
+
+def _start_thread(work: Callable[[], None]) -> bool:
+    try:
+        threading.Thread(target=work, name="raftkv-resolver", daemon=True).start()
+    except RuntimeError:  # the process is at its limit of threads, or exits
+        return False
+    return True
+
+
 class _Lookups:
     """The lookups of one event loop, by host and port."""
 
     def __init__(self) -> None:
         self.pending: dict[tuple[str, int], asyncio.Task[Addresses]] = {}
         self.slow: dict[tuple[str, int], _SlowResult] = {}
+        self.threads = _Threads()
 
     def start(self, host: str, port: int) -> asyncio.Task[Addresses]:
         def ended(task: asyncio.Task[Addresses]) -> None:
@@ -61,15 +136,12 @@ class _Lookups:
 async def _query(host: str, port: int) -> Sequence[Any]:
     """Calls getaddrinfo. One lost packet also costs 5 s, so a second call races a slow one that has no stand-in."""
     loop = asyncio.get_running_loop()
-
-    async def getaddrinfo() -> Sequence[Any]:
-        return await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-
-    queries = [loop.create_task(getaddrinfo())]
+    threads = _lookups().threads
+    queries = [loop.create_task(threads.getaddrinfo(host, port))]
     try:
         done, _ = await asyncio.wait(queries, timeout=SLOW_S)
         if not done and not last_slow_result(host, port):
-            queries.append(loop.create_task(getaddrinfo()))
+            queries.append(loop.create_task(threads.getaddrinfo(host, port)))
         done, _ = await asyncio.wait(queries, return_when=asyncio.FIRST_COMPLETED)
         successful = [query for query in done if query.exception() is None]
         return await (successful or queries)[0]
@@ -83,6 +155,17 @@ _by_loop: WeakKeyDictionary[asyncio.AbstractEventLoop, _Lookups] = WeakKeyDictio
 
 def _lookups() -> _Lookups:
     return _by_loop.setdefault(asyncio.get_running_loop(), _Lookups())
+
+
+@contextmanager
+def reserved_threads() -> Iterator[None]:
+    """Keeps threads for the lookups of the running loop, so that a member finds its peers when it can start no more threads."""
+    threads = _lookups().threads
+    threads.reserve()
+    try:
+        yield
+    finally:
+        threads.release()
 
 
 async def look_up(host: str, port: int) -> Addresses:

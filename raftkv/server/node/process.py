@@ -19,7 +19,7 @@ from typing import Any
 import structlog
 import uvloop
 
-from raftkv import __version__, build
+from raftkv import __version__, build, dns
 from raftkv.clock import BootClock, unix_time
 from raftkv.config import ServerConfig, parse_words
 from raftkv.errors import RaftKVError, RemovedMemberError, StorageError, UnavailableError
@@ -105,7 +105,8 @@ class _Process:
         handle_signals(stop_requested.cancel, self._logs)
         storage = StorageThread(loop)
         try:
-            await self._run_node(engine, storage, stop_requested)
+            with dns.reserved_threads():
+                await self._run_node(engine, storage, stop_requested)
         except BaseExceptionGroup as group:
             raise _first_error(group) from group
         finally:
