@@ -220,7 +220,8 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         caller = owner or self._callers.task_that_calls(Acquirable.acquire)
         self._callers.acquiring(caller)
         owner = owner or asyncio.current_task()
-        self._sessions.reject_reentry(self._identity, self.name, owner)
+        identity = self._identity  # a semaphore or party returns a new one each time
+        self._sessions.reject_reentry(identity, self.name, owner)
         seconds = self._timeout if timeout is None else arguments.seconds("timeout", timeout)
         wait = self._blocking if blocking is None else blocking
         others: set[bytes] = set()
@@ -245,12 +246,12 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             if wait:
                 raise TimeoutError(str(error)) from None
             raise
-        self._sessions.add_owner(self._identity, owner)
+        self._sessions.add_owner(identity, owner)
         held._stop_timeout_s = self._stop_timeout_s
         self._owners[held] = owner
         held._over.add_done_callback(lambda _: self._owners.pop(held))
         self._callers.acquired(caller, held)
-        held.ended.add_callback(lambda: self._sessions.remove_owner(self._identity, owner))
+        held.ended.add_callback(lambda: self._sessions.remove_owner(identity, owner))
         return held
 
     async def _acquire_if_healthy(self, session: Session, *, blocking: bool, waiting_for: WaitingFor) -> AnyHeld:

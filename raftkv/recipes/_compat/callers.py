@@ -15,7 +15,7 @@ from collections.abc import Callable, MutableMapping
 from dataclasses import dataclass
 from inspect import unwrap
 from typing import NamedTuple
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, ref
 
 from raftkv.recipes._compat.calling_tasks import calling_tasks
 from raftkv.recipes._compat.holds import Hold
@@ -38,7 +38,8 @@ class _Record:
     """Whether the pool job that made that call has ended."""
     failed: bool = False
     """Its last `acquire` has failed, or its hold was lost, and it has not called `release` since."""
-    lost: Hold | None = None
+    lost: ref[Hold] | None = None
+    """Weak, because a hold keeps its caller's context, and so the key of this record."""
     loss_released: bool = False
     """A block or another caller has made the release that belongs to `lost`."""
     releases_for_others: bool = False
@@ -120,7 +121,7 @@ class Callers:
     def _on_ended(self, hold: _Hold) -> None:
         self._holds.remove(hold)
         if hold.held.lost.announced:
-            hold.acquirer.failed, hold.acquirer.lost = True, hold.held
+            hold.acquirer.failed, hold.acquirer.lost = True, ref(hold.held)
             hold.acquirer.loss_released = hold.has_block
             if not hold.has_block:
                 self._unreleased_loss = hold
@@ -133,7 +134,8 @@ class Callers:
             return own[-1].held
         other = max(reversed(holds), key=lambda hold: (_means(record, hold), hold.passed_on, not hold.has_block), default=None)
         is_meant = other is not None and _means(record, other)
-        failed, lost, loss = record.failed, record.lost, self._unreleased_loss
+        failed, loss = record.failed, self._unreleased_loss
+        lost = None if record.lost is None else record.lost()
         record.failed, record.lost = False, None
         if failed and not is_meant:
             if loss is not None and loss.held is lost:
