@@ -6,14 +6,14 @@ raised, unless another exception is already propagating. Fencing (`held.txn`, `h
 """
 
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
 from raftkv.client import threads
 from raftkv.client.blocking_methods import BlockingTwin, Inner, blocking, closing, direct, on_loop
 from raftkv.client.exit_handlers import HELD_LEASES
-from raftkv.client.loop_thread import ThreadedCallback, Undo, run_on_loop
+from raftkv.client.loop_thread import ThreadedCallback, Undo, close_on_loop, run_on_loop
 from raftkv.errors import LostError
 from raftkv.recipes import _compat
 from raftkv.recipes.acquisition import Acquirable
@@ -103,10 +103,9 @@ class BlockingHeld(BlockingRecipe[Held]):
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        try:
-            if self._blocks:  # `ExitStack.push` and destructors leave without having entered
-                self._end_block(self._blocks.leave(threading.get_ident()), kind)
-        finally:
+        if self._blocks:
+            self._end_block(self._blocks.leave(threading.get_ident()), kind, self._inner._release_after_work)
+        else:  # `ExitStack.push` and destructors leave without having entered
             self._release_after_work()
 
     def _begin_block(self) -> Block:
@@ -121,15 +120,33 @@ class BlockingHeld(BlockingRecipe[Held]):
                 raise
         return block
 
-    def _end_block(self, block: Block, kind: type[BaseException] | None) -> None:
-        """Raises LostError if the hold was lost during a block that ends normally, but not for a withdrawn hand-over."""
+    def _end_block(self, block: Block, kind: type[BaseException] | None, release: Callable[[], Awaitable[object]]) -> None:
+        """Ends the block, and the hold by `release`. It waits only once, so that no wait follows an interruption.
+
+        Raises LostError if the hold was lost during a block that ends normally.
+        """
+        was_lost = False
+
+        async def leave() -> None:
+            try:
+                if was_lost and kind is None:
+                    self._inner.check_lost()
+            finally:
+                await release()
+
+        try:
+            was_lost = self._remove_block(block)
+        finally:
+            close_on_loop(leave())
+
+    def _remove_block(self, block: Block) -> bool:
+        """Returns whether the hold was lost. A withdrawn hand-over is no loss."""
         held = self._inner
         withdrawn = held._on_request_only and not held._request_pending
         if _compat.enabled() and (self.ended._noticed or self.lost._noticed):  # it may have returned early for that reason
             withdrawn = False
         held._work.remove(block)
-        if kind is None and held.lost.is_set() and not withdrawn:  # the check costs two switches of threads
-            self.check_lost()
+        return held.lost.is_set() and not withdrawn
 
     @property
     def remaining(self) -> float:
@@ -202,7 +219,7 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
         """
         if self._attempts.release_is_late(self._inner._holds):
             return False
-        return self._run(self._inner.release(owner=current_owner()))
+        return run_on_loop(self._inner.release(owner=current_owner()), shield=True)
 
     locked = blocking(Acquirable.locked)
     contenders = blocking(Acquirable.contenders)
@@ -215,7 +232,4 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         held, block = self._blocks.leave(threading.get_ident())
-        try:
-            held._end_block(block, kind)
-        finally:
-            held._release_after_work()
+        held._end_block(block, kind, held._inner._release_after_work)

@@ -71,6 +71,16 @@ def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]) -> C
     return documented(call, method)
 
 
+def shielded(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]) -> Callable[Concatenate[Any, P], R]:
+    """As `blocking`, for methods that end a hold: they continue in the background if the caller is interrupted."""
+
+    def call(twin: Any, /, *args: P.args, **options: P.kwargs) -> R:
+        result: R = run_on_loop(_bound(method, twin)(*args, **options), shield=True)
+        return result
+
+    return documented(call, method)
+
+
 def closing(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, None] | None]) -> Callable[Concatenate[Any, P], None]:
     """As `blocking` or `on_loop`, for methods that close or release the inner object. A destructor may call them at any time."""
 

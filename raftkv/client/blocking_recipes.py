@@ -15,7 +15,7 @@ from raftkv.client.blocking_holds import BlockingAcquirable as BlockingAcquirabl
 from raftkv.client.blocking_holds import BlockingHeld as BlockingHeld  # noqa: PLC0414
 from raftkv.client.blocking_holds import BlockingRecipe
 from raftkv.client.blocking_holds import BlockingSignal as BlockingSignal  # noqa: PLC0414
-from raftkv.client.blocking_methods import BlockingBlock, blocking, closing, direct, wrapping
+from raftkv.client.blocking_methods import BlockingBlock, blocking, closing, direct, shielded, wrapping
 from raftkv.client.loop_thread import close_on_loop, report_errors
 from raftkv.errors import InheritedError, LostError
 from raftkv.recipes.acquisition import Acquirable
@@ -132,7 +132,7 @@ class BlockingLeadership(BlockingHeld):
     """The leadership of an election, until it is released or lost."""
 
     proclaim = blocking(Leadership.proclaim)
-    resign = blocking(Leadership.resign)
+    resign = shielded(Leadership.resign)
 
 
 class BlockingSeat(BlockingHeld):
@@ -150,9 +150,8 @@ class BlockingJob(BlockingHeld):
         self.attempt = held.attempt
         """1 for the first worker that gets the item, 2 for the next."""
 
-    done = blocking(Job.done)
-    failed = blocking(Job.failed)
-    _keep_for_work = direct(Job._keep_for_work)
+    done = shielded(Job.done)
+    failed = shielded(Job.failed)
 
 
 class BlockingReadWriteLock(BlockingRecipe[ReadWriteLock]):
@@ -188,9 +187,15 @@ class BlockingDoubleBarrier(BlockingRecipe[DoubleBarrier]):
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         held, block = self._blocks.leave(threading.get_ident())
         try:
-            held._end_block(block, kind)
-        finally:
-            self._run(self._inner.leave(held._inner))
+            held._end_block(block, kind, partial(self._inner._release, held._inner))
+        except LostError:
+            self._wait_for_others(held._inner)
+            raise
+        self._wait_for_others(held._inner)
+
+    def _wait_for_others(self, held: Held) -> None:
+        """Unlike the release, this is cancelled by an interruption, because it may never end."""
+        self._run(self._inner._wait_for_others(held, self._inner._began[held]))
 
 
 class BlockingQueue(BlockingRecipe[Queue]):
@@ -216,21 +221,27 @@ class BlockingQueue(BlockingRecipe[Queue]):
         If the block raises an error, that counts as a failed attempt (`BlockingJob.failed`). If it is interrupted (Ctrl-C,
         SystemExit), the item returns to the queue at once.
         """
-        job = self.claim(timeout)
+
+        async def finish() -> None:
+            try:
+                if not had_ended:
+                    claim.check_lost()
+                if not (claim.ended.is_set() or claim._over.done()):  # the block may have ended the claim, or begun to
+                    await claim.done()
+            finally:
+                await claim.release()
+
+        claim = self._run(self._inner.claim(timeout), Job._take_back)
+        job = BlockingJob(claim)
         block = job._begin_block()
         try:
             yield job
         except BaseException as error:
-            job._keep_for_work()
-            job._end_block(block, type(error))
-            (job.failed if isinstance(error, Exception) else job.release)()
+            claim._keep_for_work()
+            job._end_block(block, type(error), claim.failed if isinstance(error, Exception) else claim.release)
             raise
-        try:
-            job._end_block(block, None)
-            if not job.ended.is_set():  # the block may have ended the claim itself
-                job.done()
-        finally:
-            job.release()
+        had_ended = claim.ended.is_set()  # `_end_block` reports an earlier loss
+        job._end_block(block, None, finish)
 
     dead_letters = blocking(Queue.dead_letters)
     requeue = blocking(Queue.requeue)

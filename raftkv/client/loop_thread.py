@@ -13,9 +13,9 @@ import sys
 import threading
 from _thread import RLock
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from typing import Any, Generic, ParamSpec, TypeVar
 
@@ -56,11 +56,12 @@ class LoopThread:
             raise created[0]
         self._loop = created[0]
 
-    def run(self, coroutine: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None) -> Result:
+    def run(self, coroutine: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None, *, shield: bool = False) -> Result:
         """Runs the coroutine on the event loop and returns its result. If the wait is interrupted, the coroutine is cancelled.
 
         Any other thread may call this, also from a coroutine of another event loop, which it blocks.
         `undo` gets a result that the caller does not get, because it was interrupted at the last moment.
+        With `shield`, an interruption ends only the wait, and the coroutine continues in the background.
 
         Raises:
             RaftKVError: The caller is this thread itself.
@@ -79,8 +80,13 @@ class LoopThread:
 
         def abandon() -> None:
             for task in tasks:
-                if not task.cancel() and not task.cancelled() and task.exception() is None and undo is not None:
-                    self.run_or_start(undo(task.result()))
+                self._cancel(task, undo)
+
+        def detach() -> None:
+            if not tasks:  # a signal came before `start` was scheduled
+                context.run(start)
+            self._keep(tasks[0])
+            tasks[0].add_done_callback(lambda task: task.cancelled() or task.exception())  # no caller is left for an error
 
         context = copy_context()
         context.run(CALLING_THREAD.set, ANY_THREAD if threads.in_hub() else threading.get_ident())
@@ -92,12 +98,16 @@ class LoopThread:
             return tasks[0].result()
         except BaseException:
             with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(abandon)
+                self._loop.call_soon_threadsafe(detach if shield else abandon)
             _end_daemon_thread()
             raise
         finally:
             if HELD_LEASES.signals_due:  # only the main thread can, not the loop's
                 HELD_LEASES.handle_signals()
+
+    def _cancel(self, task: asyncio.Task[Result], undo: Undo[Result] | None) -> None:
+        if not task.cancel() and not task.cancelled() and task.exception() is None and undo is not None:
+            self.run_or_start(undo(task.result()))
 
     def check_allowed(self) -> None:
         """Raises RaftKVError if the caller is this thread itself."""
@@ -108,11 +118,13 @@ class LoopThread:
             )
 
     def run_or_start(self, coroutine: Coroutine[Any, Any, object]) -> None:
-        """As `run`, but on this thread itself it only starts the coroutine."""
+        """As `run` with `shield`, but on this thread itself it only starts the coroutine."""
         if threads.own_name() != THREAD_NAME:
-            self.run(coroutine)
+            self.run(coroutine, shield=True)
             return
-        task = self._loop.create_task(coroutine)
+        self._keep(self._loop.create_task(coroutine))
+
+    def _keep(self, task: asyncio.Task[Any]) -> None:
         self._started.add(task)
         task.add_done_callback(self._started.discard)
 
@@ -163,10 +175,25 @@ class _LoopThreadHolder:
     def stop(self) -> None:
         """Called when the interpreter exits."""
         self.process_ends = True
+        self._stop_thread()
+
+    def _stop_thread(self) -> None:
         with self._lock:
             running, self._running = self._running, None
         if running is not None:
             running.stop()
+
+    @contextmanager
+    def temporary(self) -> Iterator[None]:
+        """Ends the thread after a block that has started it, and has closed all of its clients. The next call starts a new one."""
+        was_running = self._running is not None
+        yield
+        if was_running:
+            return
+        self._stop_thread()
+        for thread in threading.enumerate():
+            if thread.name in {THREAD_NAME, forked.IMPORTER}:
+                thread.join()
 
 
 async def _end_everything() -> None:
@@ -185,6 +212,7 @@ async def _end_everything() -> None:
 _HOLDER = _LoopThreadHolder()
 forked.register_at_fork(after_in_child=_HOLDER.reset_in_child)
 atexit.register(_HOLDER.stop)
+temporary_loop_thread = _HOLDER.temporary
 
 
 def process_ends() -> bool:
@@ -208,18 +236,18 @@ def loop_thread() -> LoopThread:
     return _HOLDER.get()
 
 
-def run_on_loop(work: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None) -> Result:
-    """Runs the coroutine on the LoopThread of this process and returns its result."""
+def run_on_loop(work: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None, *, shield: bool = False) -> Result:
+    """Runs the coroutine on the LoopThread of this process and returns its result; see `LoopThread.run`."""
     try:
         thread = loop_thread()
     except BaseException:
         work.close()
         raise
-    return thread.run(work, undo)
+    return thread.run(work, undo, shield=shield)
 
 
 def close_on_loop(work: Coroutine[Any, Any, object]) -> None:
-    """Runs work that closes or releases something.
+    """Runs work that closes or releases something. It continues in the background if the caller is interrupted.
 
     A destructor may call this at any time, also on the client's own thread, which does not wait, and when no thread can be started
     any more, which ends everything anyway.

@@ -136,10 +136,16 @@ class DoubleBarrier(Cancellable):
     async def leave(self, held: Held) -> None:
         """Returns when all clients of the round have left. Raises TimeoutError."""
         began = self._began[held]
-        if held.inherited:
-            return
+        await self._release(held)
+        await self._wait_for_others(held, began)
+
+    async def _release(self, held: Held) -> None:
         if not await held.release_in_time():
             raise DeadlineExceededError("the cluster does not respond, so it is unknown whether the others have left")
+
+    async def _wait_for_others(self, held: Held, began: int) -> None:
+        if held.inherited:
+            return
         async with (
             self._unless_cancelled(),
             within(self._timeout, lambda: f"{self.name}: not all {self._count} clients have left"),
