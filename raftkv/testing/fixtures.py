@@ -51,9 +51,13 @@ def _start_session_cluster(config: pytest.Config) -> None:
     nodes = str(config.getini("raftkv_session_nodes"))
     if not nodes.isdecimal() or int(nodes) < 1:
         raise pytest.UsageError(f"raftkv_session_nodes must be a number from 1 on, not {nodes!r}")
+    from raftkv.client.loop_thread import temporary_loop_thread  # noqa: PLC0415 (loads the client)
+
     stack = ExitStack()
     config.add_cleanup(stack.close)
-    cluster = stack.enter_context(raftkv.testing.Cluster(int(nodes)))
+    # conftest.py may apply gevent's patches, which break the lock of that import unless the process has only one thread.
+    with temporary_loop_thread():
+        cluster = stack.enter_context(raftkv.testing.Cluster(int(nodes)))
     _export(cluster, stack.enter_context(pytest.MonkeyPatch.context()))
     config.stash[_SESSION_CLUSTER] = cluster
 

@@ -90,3 +90,37 @@ def test_client_from_an_import_uses_the_cluster_of_the_session_or_is_reported(ra
     assert done.returncode == 0, done.stdout + done.stderr
     reported = [line for line in done.stdout.splitlines() if " to 127.0.0.1" in line]
     assert reported == ([] if has_setting else [f"test_app.py::test_clean_up: DeleteRange to {of_shell}"])
+
+
+PATCHES = "import gevent.monkey; gevent.monkey.patch_all()"
+WITH_FAULT = """
+def test_fault(raftkv_cluster):
+    with raftkv_cluster.client(raftkv_cluster.link(), timeout=30).lock("x"):
+        pass
+    raftkv_cluster.kill_leader()
+
+def test_next(raftkv_client):
+    raftkv_client.put("a", "", timeout=30)
+"""
+EARLY_HOLDER = """
+from raftkv.client import BlockingClient
+
+held = BlockingClient(timeout=30).lock("early holder").acquire()
+
+def pytest_runtest_call():
+    assert held.verify()
+"""
+
+
+@pytest.mark.parametrize(("plugin", "conftest"), [("", PATCHES), (EARLY_HOLDER, "")], ids=["gevent", "earlier client"])
+def test_cluster_of_the_session_disturbs_neither_gevent_nor_an_earlier_client(raftkv_node, tmp_path, plugin, conftest):
+    project = tmp_path / "project"
+    project.mkdir()
+    (project / "early.py").write_text(plugin)
+    (project / "conftest.py").write_text(conftest)
+    (project / "test_app.py").write_text(WITH_FAULT)
+    (project / "pytest.ini").write_text("[pytest]\nraftkv_session_cluster = true")
+    environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "RAFTKV_ENDPOINTS": raftkv_node.endpoints[0]}
+    command = [sys.executable, "-m", "pytest", "-p", "raftkv.testing.fixtures", "-p", "early"]
+    done = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False, timeout=100)
+    assert (done.returncode, done.stderr) == (0, ""), done.stdout
