@@ -15,12 +15,11 @@ from fastapi import FastAPI, HTTPException
 
 from raftkv.client import Client
 
-client = Client()
-
 
 @asynccontextmanager
-async def lifespan(_: FastAPI) -> AsyncIterator[None]:
-    async with client:
+async def lifespan(app: FastAPI) -> AsyncIterator[None]:
+    async with Client() as client:
+        app.state.client = client
         yield
 
 
@@ -30,12 +29,14 @@ app = FastAPI(lifespan=lifespan)
 @app.post("/visits")
 async def visit() -> int:
     """Counts the visits of all instances."""
+    client: Client = app.state.client
     return await client.counter("examples/visits").add()
 
 
 @app.post("/reports")
 async def build_report() -> str:
     """Builds a report. Only one is built at a time, whichever instance gets the request."""
+    client: Client = app.state.client
     try:
         async with client.lock("examples/report", timeout=5):
             await asyncio.sleep(0.1)  # the work

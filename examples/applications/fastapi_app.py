@@ -26,14 +26,12 @@ async def schedule(leadership: Leadership) -> None:
         await asyncio.sleep(1)
 
 
-client = Client()
-config = client.live_config("example/config/", {"page_size": 20}, keep_last_good=True)
-elector = client.elector("example/scheduler", ttl=5, on_started_leading=schedule)
-
-
 @asynccontextmanager
-async def lifespan(_: FastAPI) -> AsyncIterator[None]:
-    async with client, config, elector:
+async def lifespan(app: FastAPI) -> AsyncIterator[None]:
+    client = Client()
+    app.state.config = client.live_config("example/config/", {"page_size": 20}, keep_last_good=True)
+    app.state.elector = client.elector("example/scheduler", ttl=5, on_started_leading=schedule)
+    async with client, app.state.config, app.state.elector:
         yield
 
 
@@ -42,4 +40,4 @@ app = FastAPI(lifespan=lifespan)
 
 @app.get("/")
 async def index() -> dict[str, bool | int]:
-    return {"leader": elector.status.is_leader, "page_size": config.get_int("page_size")}
+    return {"leader": app.state.elector.status.is_leader, "page_size": app.state.config.get_int("page_size")}

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import BlockingClient
+from tests.client import programs
 from tests.client.targets import at_raftkv
 from tests.client.test_guide import EXAMPLE, assert_shown, check_output, cluster, output_of  # noqa: F401 - a fixture
 from tests.conftest import StartCluster
@@ -130,6 +131,28 @@ def test_the_lifespan_of_the_web_application_runs_its_job(endpoint: str, tmp_pat
     read("periodic-jobs", endpoint, tmp_path)
     with running(tmp_path, "-c", SERVE) as worker:
         assert_shown(first_shown("periodic-jobs", "process"), worker.stdout.readline())
+
+
+@at_raftkv
+@pytest.mark.parametrize(
+    "program", ["app.py", EXAMPLES / "web_app.py", EXAMPLES / "applications/fastapi_app.py"], ids=["guide", "web", "workers"]
+)
+def test_a_web_application_starts_again_as_for_a_second_test_client(endpoint: str, tmp_path: Path, program: str | Path) -> None:
+    read("periodic-jobs", endpoint, tmp_path)
+    programs.run(f"""
+        import asyncio, logging, os, runpy
+
+        logging.disable()
+        os.environ["RAFTKV_ENDPOINTS"] = {endpoint!r}
+        app = runpy.run_path({str(tmp_path / program)!r})["app"]
+
+        async def serve():
+            async with app.router.lifespan_context(app):
+                pass
+
+        asyncio.run(serve())
+        asyncio.run(serve())
+    """)
 
 
 def start(example: str, *arguments: str) -> "subprocess.Popen[str]":
