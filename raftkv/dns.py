@@ -26,7 +26,7 @@ MAX_AGE_S = 30.0
 """Of a reused result. Another server may get the address later."""
 RESERVED_THREADS = 4
 """A hanging name occupies two."""
-_STANDARD_LOOPS = ("asyncio.base_events", "uvloop.loop")
+_STANDARD_LOOPS = ("asyncio.base_events", "uvloop.loop", "uvloop")
 """Any other `getaddrinfo` of a loop is used as it is: the simulator's, the blocking client's, or one of the program."""
 
 Addresses = Sequence[tuple[int, Any]]
@@ -74,8 +74,8 @@ class _Threads:
             with suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(outcome.set_result, found)
 
-        is_standard = getattr(loop.getaddrinfo, "__module__", None) in _STANDARD_LOOPS
-        if not is_standard or not self._submit(call, outcome):
+        module = getattr(loop.getaddrinfo, "__module__", None) or type(loop).__module__  # uvloop 0.18's methods have none
+        if module not in _STANDARD_LOOPS or not self._submit(call, outcome):
             return await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
         result = await asyncio.shield(outcome)
         if isinstance(result, Exception):
