@@ -70,7 +70,7 @@ nav:
       - Fault tolerance for the Hugging Face Trainer: training/frameworks.md
       - Resume PyTorch Lightning mid-epoch: training/lightning.md
       - Checkpoint and resume a custom training loop: training/custom-loop.md
-      - Choose checkpoint storage: training/storage.md
+      - Choose checkpoint storage: training/checkpoint-storage.md
       - "Elastic training: scale up and down": training/sizes.md
       - Restart workers faster by preloading imports: training/restart-faster.md
       - Recover from worker failure without rollback: training/survivors.md
