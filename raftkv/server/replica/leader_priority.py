@@ -7,6 +7,8 @@ is stopping or reaches no quorum, and a transfer begins only on the arrival of a
 
 `move-leader` and a resignation over a stalled disk suspend transfers, which would undo them. The suspension is sent to all members,
 and reports and their responses repeat it, so it survives the restart of a member.
+
+Writes wait during a transfer, so each attempt doubles this member's delay before the next one to that voter, until it sees the voter lead.
 """
 
 import asyncio
@@ -31,6 +33,8 @@ MAX_GAP_S = 5.0
 """A longer gap between two reports, or a longer lag behind the log, restarts STABLE_S."""
 STABLE_S = 60.0
 SUSPENSION_S = 600
+MIN_BACKOFF_S = 120.0
+MAX_BACKOFF_S = 1800.0
 
 _report = Struct("<IH")
 """The sender's priority, and the remaining seconds of the suspension. The response has the same fields."""
@@ -49,6 +53,12 @@ class _Candidate:
     goal_set_at: float
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Backoff:
+    delay_s: float
+    until: float
+
+
 class LeaderPriority:
     """Runs on every member."""
 
@@ -60,6 +70,7 @@ class LeaderPriority:
         self._priority = priority
         self._suspended_until = -inf
         self._candidates: dict[int, _Candidate] = {}
+        self._backoffs: dict[int, _Backoff] = {}
         peer_rpc.register(PeerMethod.LEADER_PRIORITY, self._on_report)
 
     async def run(self, reaches_quorum: Callable[[], bool]) -> None:
@@ -67,6 +78,7 @@ class LeaderPriority:
         resignations = 0
         while True:
             await asyncio.sleep(INTERVAL_S)
+            self._reset_backoffs()
             if resignations < self._raft.disk_resignations:
                 resignations = self._raft.disk_resignations
                 self.suspend()
@@ -75,9 +87,26 @@ class LeaderPriority:
 
     def suspend(self) -> None:
         """Suspends transfers by priority in the whole cluster for SUSPENSION_S."""
-        self._suspended_until = self._clock.now() + SUSPENSION_S
+        self._suspend_for(SUSPENSION_S)
         for voter in self._raft.membership.voters:
             self._send(voter)
+
+    def _suspend_for(self, seconds: int) -> None:
+        until = self._clock.now() + seconds
+        if until > self._suspended_until + MAX_GAP_S:
+            log.info("leader priorities suspended after move-leader or a stalled disk", seconds=seconds)
+        self._suspended_until = until
+
+    def _reset_backoffs(self) -> None:
+        for member in list(self._backoffs):
+            if member == self._raft.leader or member not in self._raft.membership.voters:
+                del self._backoffs[member]
+
+    def _back_off(self, member: int, now: float) -> float:
+        last = self._backoffs.get(member)
+        delay_s = MIN_BACKOFF_S if last is None else min(2 * last.delay_s, MAX_BACKOFF_S)
+        self._backoffs[member] = _Backoff(delay_s=delay_s, until=now + delay_s)
+        return delay_s
 
     def _send(self, member: int) -> None:
         if member not in {NO_NODE, self._node_id}:
@@ -96,7 +125,7 @@ class LeaderPriority:
         """Ignores small differences, because each exchange would otherwise prolong the suspension by its latency."""
         until = self._clock.now() + remaining_s
         if remaining_s and until > self._suspended_until + MAX_GAP_S:
-            self._suspended_until = until
+            self._suspend_for(remaining_s)
 
     def _on_report(self, body: bytes, source: int) -> Reply[bytes]:
         if len(body) < _report.size:
@@ -113,6 +142,9 @@ class LeaderPriority:
     def _consider(self, member: int, *, priority: int, match: int) -> None:
         raft, now = self._raft, self._clock.now()
         self._candidates = {each: known for each, known in self._candidates.items() if self._is_current(each, known, now)}
+        backoff = self._backoffs.get(member)
+        if backoff is not None and now < backoff.until - STABLE_S:
+            return  # it is no candidate meanwhile, so the next highest priority can lead
         candidate = self._candidates.get(member)
         if candidate is None:
             connection = self._peer_rpc.lost_connections[member]
@@ -125,8 +157,14 @@ class LeaderPriority:
         candidate.goal = raft.commit
         candidate.goal_set_at = now
         if self._is_due(candidate, now):
-            log.info("transferring leadership to a member with a higher priority", member=f"{member:x}", priority=priority)
-            del self._candidates[member]  # writes wait during a transfer, so a failed one is not repeated at once
+            retry_s = self._back_off(member, now)
+            log.info(
+                "transferring leadership to a member with a higher priority",
+                member=f"{member:x}",
+                priority=priority,
+                retry_s=retry_s,
+            )
+            del self._candidates[member]
             raft.transfer_leadership(member)
 
     def _is_current(self, member: int, candidate: _Candidate, now: float) -> bool:

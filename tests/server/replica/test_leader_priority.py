@@ -1,13 +1,15 @@
 """Leadership moves to the voter with the highest priority, unless that would undo a decision or harm the cluster."""
 
 import asyncio
+from itertools import pairwise
 
 import pytest
+from structlog.testing import capture_logs
 
 from raftkv.config import ServerConfig
 from raftkv.errors import ConfigError
 from raftkv.server.peer.rpc import PeerMethod
-from raftkv.server.raft.messages import Append
+from raftkv.server.raft.messages import Append, TimeoutNow
 from raftkv.server.replica import leader_priority
 from raftkv.server.replica.leader_priority import STABLE_S
 from raftkv.server.replica.peer_prober import PeerProber
@@ -148,3 +150,58 @@ def test_a_resignation_over_a_stalled_disk_suspends_transfers():
 def test_a_priority_out_of_range_is_rejected(priority):
     with pytest.raises(ConfigError, match="--leader-priority: must be from 0 to 1000"):
         ServerConfig(leader_priority=priority)
+
+
+def fail_transfers(cluster, target):
+    """Returns the times of the attempts. `del cluster.network.post` ends the fault."""
+    post, attempts = cluster.network.post, []
+
+    def filtered(message):
+        if not isinstance(message, TimeoutNow) or message.target != target.node_id:
+            post(message)
+        elif not attempts or cluster.now() > attempts[-1] + 5:
+            attempts.append(cluster.now())
+
+    cluster.network.post = filtered
+    return attempts
+
+
+def test_failed_transfers_back_off_up_to_a_cap_until_the_member_leads(monkeypatch):
+    monkeypatch.setattr(leader_priority, "MAX_BACKOFF_S", 180.0, raising=False)
+
+    async def scenario(cluster):
+        leader, preferred, _ = await members(cluster, 1)
+        attempts = fail_transfers(cluster, preferred)
+        await asyncio.sleep(380)
+        assert [later - earlier for earlier, later in pairwise(attempts)] == pytest.approx([120, 180], abs=4)
+        del cluster.network.post
+        await leader.replica.transfer_leadership(preferred.node_id)
+        await asyncio.sleep(2)
+        await preferred.replica.transfer_leadership(leader.node_id)
+        await asyncio.sleep(STABLE_S + 5)
+        assert preferred.replica.is_leader
+
+    simulate(scenario)
+
+
+def test_the_next_priority_leads_while_transfers_to_the_highest_fail():
+    async def scenario(cluster):
+        _, second, highest = await members(cluster, 1, 2)
+        fail_transfers(cluster, highest)
+        await asyncio.sleep(STABLE_S + 10)
+        assert second.replica.is_leader
+
+    simulate(scenario)
+
+
+def test_each_member_logs_a_suspension_once():
+    async def scenario(cluster):
+        leader, *_ = await members(cluster, 1)
+        await asyncio.sleep(2)
+        with capture_logs() as logs:
+            leader.replica.priority.suspend()
+            leader.replica.priority.suspend()
+            await asyncio.sleep(10)
+        assert sum("priorities suspended" in line["event"] for line in logs) == 3
+
+    simulate(scenario)
