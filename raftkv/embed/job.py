@@ -27,7 +27,7 @@ from raftkv.client.lease import HeldLease
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.clock import SystemClock
 from raftkv.embed.census import Census
-from raftkv.embed.keeper import POLL_S, WAKE, Folder, is_locked, lock, start_keeper
+from raftkv.embed.keeper import POLL_S, WAKE, Folder, is_locked, keep_fresh, lock, start_keeper
 from raftkv.embed.key_folder import key_folder
 from raftkv.embed.member import is_loopback
 from raftkv.embed.run import Runs, RunState
@@ -68,9 +68,10 @@ class JobMembers:
         self._stack = AsyncExitStack()
         tls = settings.tls
         _make_private(Path(settings.directory))
+        self._key_folder: Path | None = None
         if settings.secret:
-            folder = self._stack.enter_context(key_folder(Path(settings.directory)))
-            tls = certificates_from(settings.secret, settings.cluster, self._hosts, folder)
+            self._key_folder = self._stack.enter_context(key_folder(Path(settings.directory)))
+            tls = certificates_from(settings.secret, settings.cluster, self._hosts, self._key_folder)
         self.access = Access(",".join(settings.endpoints), tls=tls)
         """For the node's clients and workers."""
         self._folders: dict[str, Folder] = {}
@@ -298,6 +299,8 @@ class JobMembers:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._repeat(lambda: self._stay_in_run(runs)))
             tasks.create_task(self._repeat(lambda: self._keep_members(runs.client)))  # also while the other waits for a quorum
+            if self._key_folder is not None:
+                tasks.create_task(keep_fresh(self._settings, self._key_folder))
 
     async def _repeat(self, step: Callable[[], Coroutine[Any, Any, None]]) -> None:
         while True:

@@ -35,6 +35,7 @@ from raftkv.embed.member import Member, listening_everywhere
 from raftkv.embed.run import Runs, RunState
 from raftkv.embed.settings import EmbedSettings
 from raftkv.errors import ConfigError, RaftKVError
+from raftkv.file_times import REFRESH_S
 from raftkv.membership import ATTEMPTS, Action, Quorum, WithData, decide
 from raftkv.pb import rendezvous as pb
 
@@ -194,11 +195,13 @@ class Keeper:
         """Returns when the member is no longer needed. Raises ConfigError if it cannot run."""
         asyncio.get_running_loop().add_signal_handler(WAKE, self._step_is_due.set)
         await self._start()
+        refreshing = asyncio.get_running_loop().create_task(keep_fresh(self._settings, self._folder.path))
         try:
             while not await self._step():
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self._step_is_due.wait(), POLL_S)
         finally:
+            refreshing.cancel()
             self._member.stop(0)
             if not self._folder_is_deleted:  # otherwise a folder of that name belongs to the next keeper
                 shutil.rmtree(self._folder.path / "tls", ignore_errors=True)
@@ -364,6 +367,14 @@ class Keeper:
             if all(other is None or reached(other) for other in others):
                 return
             await asyncio.sleep(POLL_S)
+
+
+async def keep_fresh(settings: EmbedSettings, folder: Path) -> None:
+    """Protects a folder from cleaners of temporary files, until it is cancelled."""
+    while True:
+        with suppress(RuntimeError):  # no thread can start now
+            await asyncio.to_thread(settings.refresh_times, folder)
+        await asyncio.sleep(REFRESH_S)
 
 
 async def _state(runs: Runs, *, serializable: bool = False) -> RunState | None:

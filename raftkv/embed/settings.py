@@ -17,6 +17,7 @@ from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.embed.member import check_certificate, check_members
 from raftkv.embed.secret import check_secret
 from raftkv.errors import ConfigError
+from raftkv.file_times import refresh, refresh_tree
 
 OPTIONS = tuple(EMBED_OPTIONS)
 SECRET = "RAFTKV_EMBED_SECRET"  # noqa: S105 (its name)
@@ -62,6 +63,16 @@ class EmbedSettings:
         """The folder of one member."""
         return Path(self.directory) / f"{self.cluster}-{self.endpoints.index(endpoint) + 1}"
 
+    def refresh_times(self, folder: Path) -> None:
+        """Of one of the job's folders, and of `directory` itself unless that is the user's. Blocks."""
+        refresh_tree(folder)
+        if Path(self.directory).name == _default_name():
+            refresh(Path(self.directory))
+
+
+def _default_name() -> str:
+    return f"raftkv-embed-{os.getuid()}"
+
 
 def embed_settings(job: str, access: Access, given: Mapping[str, Any], label: Callable[[str], str]) -> EmbedSettings | None:
     """Returns None unless `embed` is true. `label` names an option in errors. Raises ConfigError."""
@@ -81,7 +92,7 @@ def embed_settings(job: str, access: Access, given: Mapping[str, Any], label: Ca
     return EmbedSettings(
         job=job,
         endpoints=tuple(sorted(each.authority for each in members)),
-        directory=_absolute(options.text("embed_dir")) or str(Path(tempfile.gettempdir()) / f"raftkv-embed-{os.getuid()}"),
+        directory=_absolute(options.text("embed_dir")) or str(Path(tempfile.gettempdir()) / _default_name()),
         peer_port=port,
         checkpoint_list=_absolute(options.text("embed_checkpoint_list")),
         interval_s=options["embed_checkpoint_list_interval"],

@@ -23,6 +23,7 @@ from select import select
 from types import ModuleType
 from typing import NamedTuple, NoReturn
 
+from raftkv.file_times import REFRESH_S, refresh_tree
 from raftkv.log_line import log_line
 from raftkv.observer import sitecustomize as observer
 from raftkv.preloaded import ADDRESS, passed_signals
@@ -194,7 +195,8 @@ class Server:
 
     def _serve(self) -> Program | None:
         while True:
-            ready = select([sys.stdin, self._listener, self._signals, *self._proxies], [], [])[0]
+            ready = select([sys.stdin, self._listener, self._signals, *self._proxies], [], [], REFRESH_S)[0]
+            refresh_tree(Path(self._listener.getsockname()).parent)
             if sys.stdin in ready:
                 for worker in self._workers:
                     os.killpg(worker.pid, signal.SIGKILL)

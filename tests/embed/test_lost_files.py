@@ -3,12 +3,14 @@
 import os
 import shutil
 import signal
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.embed import Member
+from raftkv.preloaded.server import PreloadedServer
 from tests.embed.leftovers import processes_with, until
 from tests.embed.test_job import job, send  # noqa: F401
 
@@ -42,3 +44,23 @@ def test_a_member_of_a_job_returns_after_a_rollback(job):  # noqa: F811
         data.rename(job.folder / "newer")
         (job.folder / "copy").rename(data)
         assert client.get("key").value == b"new"
+
+
+def test_a_running_job_refreshes_the_times_of_its_own_files_only(job):  # noqa: F811
+    assert send("join", job.start(embed_secret="sixteen letters!")) == ["[]"]
+    with closing(PreloadedServer([])) as server:
+        own = [*job.members.rglob("*"), server.folder, server.folder / "socket"]
+        foreign = job.members / "user" / "notes"
+        foreign.parent.mkdir()
+        foreign.touch()
+        (server.folder / "link").symlink_to(foreign.parent)
+        others = [job.members, foreign.parent, foreign]
+        for each in filter(Path.exists, own + others):
+            os.utime(each, (0, 0))
+
+        def old():
+            return [each for each in own if each.exists() and not (each.stat().st_mtime and each.stat().st_atime)]
+
+        until(lambda: not old(), old, timeout_s=60)
+    assert [each.stat().st_mtime for each in others] == [0, 0, 0]
+    assert send("join", job.start(embed_secret="sixteen letters!")) == ["[]"]
