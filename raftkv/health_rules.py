@@ -5,7 +5,7 @@ those of etcd's hardware guide, because Raft waits for the same things here.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final
 
@@ -42,6 +42,15 @@ class Finding:
         return self.display or self.problem
 
 
+@dataclass(frozen=True, slots=True, kw_only=True, order=True)
+class Issuer:
+    """The certificate of a root or intermediate CA, ordered by expiry."""
+
+    ends: float
+    """In seconds since 1970."""
+    name: str
+
+
 MAX_LAG_ENTRIES: Final = 5000
 """etcd rejects writes when a member has so many entries to apply. The indexes of two members are never read at the same time, so a
 smaller bound would report members of a busy cluster that are not behind.
@@ -66,6 +75,12 @@ MAX_LOOP_LAG_S: Final = 0.128
 MAX_COMMIT_S: Final = 0.032
 MAX_ROUND_TRIP_S: Final = 0.1024
 """These four bound the 99th percentile. They are bounds of histogram buckets."""
+DEFAULT_ELECTION_TIMEOUT_S: Final = 1.0
+ROUND_TRIP_SHARE: Final = 0.15
+"""Of a longer election timeout. That is tuned to ten round trips, and their 99th percentile needs room for jitter."""
+RENEW_ISSUER: Final = (
+    "Renew the CA (raftkv cert renew ca, or at your authority), and replace its certificate on all members and clients."
+)
 MIN_SAMPLES: Final = 20
 """Minimum number of samples for a meaningful quantile."""
 MAX_DESCRIPTOR_SHARE: Final = 0.8
@@ -274,6 +289,25 @@ def check_certificate(subject: str, use: str, left_s: float) -> Iterator[Finding
         )
 
 
+def check_issuer(subject: str, use: str, name: str, left_s: float) -> Iterator[Finding]:
+    """As `check_certificate`, for the CA in use that expires first."""
+    for finding in check_certificate(subject, use, left_s):
+        problem = f"the certificate of its CA for {use}s, {name!r}, {_expiry(left_s)}"
+        yield replace(finding, check="certificate-authority", problem=problem, advice=RENEW_ISSUER)
+
+
+def check_own_certificate(file: str, *, left_s: float, lifetime_s: float) -> Iterator[Finding]:
+    """The certificate of `doctor` itself. A short-lived one is always near its expiry, so it gets only a note while it is valid."""
+    for finding in check_certificate(file, "client", left_s):
+        yield Finding(
+            severity=Severity.NOTE if left_s > 0 and lifetime_s <= CERTIFICATE_WARNING_S + DAY_S else finding.severity,
+            check="own-certificate",
+            subject=file,
+            problem=f"this command's certificate (--cert) {_expiry(left_s)}",
+            advice="Renew it (raftkv cert renew NAME, or at your authority) and replace the file.",
+        )
+
+
 def check_revocation_list(subject: str, use: str, left_s: float) -> Iterator[Finding]:
     """As `check_certificate`. OpenSSL rejects every certificate whose authority's list has expired."""
     if left_s < CRL_WARNING_S:
@@ -337,12 +371,16 @@ def check_commits(subject: str, commit_p99_s: float) -> Iterator[Finding]:
         yield slow(subject, "slow-commit", "writes of the state", commit_p99_s, bound_s=MAX_COMMIT_S, advice=advice)
 
 
-def check_network(subject: str, round_trip_p99_s: float) -> Iterator[Finding]:
-    """The 99th percentile of the round trips to all other members."""
-    if round_trip_p99_s > MAX_ROUND_TRIP_S:
+def check_network(subject: str, round_trip_p99_s: float, *, election_timeout_s: float = 0.0) -> Iterator[Finding]:
+    """The 99th percentile of the round trips to all other members. `election_timeout_s`: the member's; 0: unknown."""
+    bound_s = MAX_ROUND_TRIP_S
+    if election_timeout_s > DEFAULT_ELECTION_TIMEOUT_S:
+        while bound_s < ROUND_TRIP_SHARE * election_timeout_s:
+            bound_s *= 2  # the next bucket
+    if round_trip_p99_s > bound_s:
         what = "round trips to the other members"
         advice = "Reduce the network distance, or raise --heartbeat-interval and --election-timeout."
-        yield slow(subject, "slow-network", what, round_trip_p99_s, bound_s=MAX_ROUND_TRIP_S, advice=advice)
+        yield slow(subject, "slow-network", what, round_trip_p99_s, bound_s=bound_s, advice=advice)
 
 
 def bucket_p99(bounds: Sequence[float], counts: Sequence[int]) -> float:

@@ -59,7 +59,11 @@ groups:
           summary: "{{ $labels.instance }}: p99 fsync latency is {{ $value }} s"
           description: Use a dedicated disk. A slow leader increases latency, slow followers reduce availability.
       - alert: RaftkvSlowNetwork
-        expr: histogram_quantile(0.99, rate(etcd_network_peer_round_trip_time_seconds_bucket{job=~".*etcd.*"}[5m])) > 0.15
+        # An election timeout above the default raises the threshold. A bucket can double the measured time.
+        expr: >
+          histogram_quantile(0.99, rate(etcd_network_peer_round_trip_time_seconds_bucket{job=~".*etcd.*"}[5m])) > 0.15
+          unless histogram_quantile(0.99, rate(etcd_network_peer_round_trip_time_seconds_bucket{job=~".*etcd.*"}[5m]))
+          <= ignoring (To) group_left () 0.25 * (raftkv_election_timeout_seconds{job=~".*etcd.*"} > 1)
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -105,6 +109,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the certificate for {{ $labels.use }}s expires within a week"
           description: Renew it and replace the files. The member reloads them without a restart.
+      - alert: RaftkvAuthorityEnds
+        # Earlier than for a member's certificate, because all clients need the new file too.
+        expr: raftkv_ca_expiry_timestamp_seconds{job=~".*etcd.*"} - time() < 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the CA {{ $labels.issuer }} for {{ $labels.use }}s expires within 30 days"
+          description: Renew it, and replace its certificate on all members and clients.
       - alert: RaftkvRevocationListEnds
         expr: raftkv_crl_expiry_timestamp_seconds{job=~".*etcd.*"} - time() < 3 * 86400
         labels: {severity: warning}
@@ -150,6 +161,15 @@ groups:
         annotations:
           summary: "Training job {{ $labels.training_job }} has lost all of its nodes"
           description: "`raftkv job history {{ $labels.training_job }}` names the cause. Launch the job again, or close it."
+      - alert: RaftkvJobPausedAfterFailure
+        # The scheduler has 15 minutes to requeue the job. It stays paused, so the alert expires after an hour.
+        expr: >
+          (time() - max without (instance, pod) (raftkv_job_paused_after_failure_timestamp_seconds{job=~".*etcd.*"}
+          unless ignoring (training_job) max_over_time(etcd_server_has_leader{job=~".*etcd.*"}[1m]) == 0) > 900) < 4500
+        labels: {severity: warning}
+        annotations:
+          summary: "Training job {{ $labels.training_job }} was stopped after a failure, and has not resumed"
+          description: "`raftkv job show {{ $labels.training_job }}` names the cause. Launch the job again, or close it."
       - alert: RaftkvJobFailed
         expr: time() - max without (instance, pod) (raftkv_job_state_since_timestamp_seconds{job=~".*etcd.*", state="failed"}) < 3600
         labels: {severity: warning}

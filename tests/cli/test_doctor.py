@@ -1,6 +1,7 @@
 """Faults that are planted in real clusters, and what the doctor says of them."""
 
 import json
+import re
 import socket
 import sys
 from datetime import timedelta
@@ -9,7 +10,10 @@ from typing import Any
 
 import pytest
 
+from raftkv.client import Client
+from raftkv.client.jobs.calls import change
 from raftkv.pb import kv, rpc
+from raftkv.pb import rendezvous as pb
 from raftkv.server.state.mvcc.layout import version_prefix
 from raftkv.server.storage.engine import Batch, Table
 from raftkv.server.storage.rocks import RocksEngine
@@ -21,6 +25,7 @@ from tests.conftest import StartCluster
 from tests.harness.certificates import Authority
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
+from tests.tls.chains import issue, write
 
 pytestmark = pytest.mark.slow
 
@@ -187,3 +192,57 @@ def test_dead_address_is_named_once():
     with Ports() as ports:
         address = f"127.0.0.1:{ports.take()}"
         assert run_raftkv(f"--endpoints={address}", "doctor").stdout.decode().count(address) == 1
+
+
+def test_doctor_names_the_ca_or_its_own_certificate_before_and_after_the_expiry(start_cluster, tmp_path):
+    root = issue("root", 900)
+    intermediate = issue("intermediate", 800, root)
+    server = write(tmp_path / "server", issue("server", 365, intermediate), intermediate)
+    cluster = start_cluster(SecureCluster, options={"cert-file": str(server), "key-file": f"{server}.key"})
+
+    def findings(*trusted, own):
+        ca, cert = write(tmp_path / "ca", *trusted), write(tmp_path / "own", own)
+        options = (f"--cacert={ca}", f"--cert={cert}", f"--key={cert}.key")
+        return examine(*options, endpoints=[f"https://{cluster.endpoints[0]}"])[1]
+
+    healthy = findings(issue("root", -1), root, own=issue("short-lived", 1, root, age=0))
+    assert {each["severity"] for check, each in healthy.items() if "certificate" in check} <= {"note"}
+    soon = findings(issue("root", 5, key=root.key), own=issue("alice", 20, root))
+    assert "'CN=root', expires in 5.0 days" in soon["certificate-authority"]["problem"]
+    assert soon["own-certificate"]["severity"] == "warning"
+    late = findings(issue("root", -1, key=root.key), issue("other", 900), own=issue("alice", -1))
+    assert "'CN=root', expired" in late["certificate-authority"]["problem"]
+    assert "cert renew ca" in late["unreachable"]["advice"]
+    assert late["own-certificate"]["severity"] == "critical"
+    assert "certificate" not in late
+
+
+async def test_near_the_quota_doctor_names_the_share_of_closed_jobs(start_cluster):
+    cluster = start_cluster(RaftkvCluster, options={"quota-backend-bytes": "200000"})
+    (endpoint,) = cluster.endpoints
+    lease = cluster.leader().caller.ask(rpc.LeaseGrantRequest(TTL=600)).ID
+    async with Client(endpoint) as client:
+        settings = pb.JobSettings(min_nodes=1, max_nodes=1, keep_checkpoints=100)
+        joined = await client.call(
+            change("Join"), pb.JoinRequest(job="j", node="a", incarnation="1", lease=lease, settings=settings)
+        )
+        for step in range(1, 61):
+            request = pb.AnnounceRequest(job="j", node="a", token=joined.standing.token, step=step, location="x" * 900)
+            await client.call(change("Announce"), request)
+
+        async def compacted_size():
+            await client.compact((await client.status(endpoint)).header.revision, physical=True)
+            return (await client.status(endpoint)).dbSize
+
+        await client.put("last", "")
+        await client.put("other", bytes(170_000 - await compacted_size()))
+        assert examine(endpoints=[endpoint])[1].keys() & {"near-quota", "closed-jobs"} == {"near-quota"}
+        await client.rendezvous("j").close("done")
+        before = await compacted_size()
+        cluster.leader().caller.ask(rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, memberID=1, alarm=rpc.NOSPACE))
+        note = examine(endpoints=[endpoint])[1]["closed-jobs"]
+        command = note["advice"].split("`")[1].replace("--older-than 30d", "--state canceled").split()[1:]
+        run_raftkv(f"--endpoints={endpoint}", *command, "--yes").check_returncode()
+        await client.delete("last")  # compaction keeps the tombstones of the latest revision
+        freed = 1 - await compacted_size() / before
+    assert int(re.search(r"(\d+)%", note["problem"])[1]) == pytest.approx(100 * freed, abs=3)

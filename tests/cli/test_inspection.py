@@ -220,3 +220,15 @@ def test_log_dump_rejects_other_directories(tmp_path: object) -> None:
     done = run_raftkv("log", "dump", str(tmp_path))
     assert done.returncode == 2
     assert b"not a data directory" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("timeout_s", "bucket_s", "is_slow"),
+    [(2, 0.2048, False), (2, 0.4096, False), (2, 0.8192, True), (1, 0.2048, True), (0.1, 0.1024, False), (None, 0.2048, True)],
+)
+def test_only_a_longer_election_timeout_changes_the_bound_of_round_trips(timeout_s, bucket_s, is_slow):
+    series = (f'bucket{{le="{bucket_s}"}}', 'bucket{le="+Inf"}', "count")
+    lines = [f"etcd_network_peer_round_trip_time_seconds_{each} 100" for each in series]
+    if timeout_s:
+        lines.append(f"raftkv_election_timeout_seconds {timeout_s}")
+    assert ("slow-network" in found(member(1, metrics=Scrape.parse("\n".join(lines))))) == is_slow

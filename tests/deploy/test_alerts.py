@@ -1,5 +1,6 @@
 """promtool evaluates every alert on the series of real nodes: with values that must fire it, and with values that must not."""
 
+import asyncio
 import json
 import re
 import subprocess
@@ -9,7 +10,10 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
+from raftkv.client import Client
+from raftkv.client.jobs import calls
 from raftkv.client.jobs.options import Options
+from raftkv.pb import rendezvous as pb
 from raftkv.server.metrics.calls import WAITING_METHODS
 from tests.docs.pages import ROOT
 from tests.etcd_clients.programs import ETCDCTL_3_4
@@ -33,6 +37,9 @@ def fast(selector):
     return {selector: "0+60"}
 
 
+FAR = {r'node1.*le="(0\.4096|0\.8192|1\.6384|\+Inf)"': "1000+60"}
+"""Round trips of just over 205 ms."""
+
 # For each alert, the changes that fire it and those that do not. A change gives the series that match a pattern a first value and its
 # growth in a minute; all other series keep the value that the node reported. node1 to node3 are one cluster, `other` is a second one.
 CASES = {
@@ -44,7 +51,10 @@ CASES = {
     "FailedRequests": ([{'ResourceExhausted.*"Put"': "0+9"}], [{'DeadlineExceeded.*"Lock"': "0+9", '"OK"': "0+9"}]),
     "RequestsSlow": ([slow('"Put"')], [slow('"Lock"') | fast('"Put"')]),
     "SlowDisk": ([slow("node1")], [fast("node1")]),
-    "SlowNetwork": ([slow("node1")], [fast("node1")]),
+    "SlowNetwork": (
+        [slow("node1"), slow("node1") | {"election": "2+0"}, FAR, FAR | {"election.*node1": 'instance="unknown"'}],
+        [fast("node1"), FAR | {"election": "2+0"}, fast("bucket.*node1") | {"election": "0.1+0"}],
+    ),
     "MemberLagging": (
         [{"(committed|applied).*node": "9000+0"}, {"committed.*other": "9000+0"}],
         [{"other": "900000+100"}],
@@ -54,6 +64,7 @@ CASES = {
     "Alarm": ([{"NOSPACE": "1+0"}], [{}]),
     "ClockSkew": ([{"node1": "-3+0"}], [{"node": "0.2+0"}]),
     "CertificateEnds": ([{"node1": "500000+0"}], [{"node1": "700000+0"}]),  # promtool's time begins at 0
+    "AuthorityEnds": ([{"node1": "2500000+0"}], [{"node1": "2700000+0"}]),
     "RevocationListEnds": ([{"node1": "200000+0"}], [{"node1": "300000+0"}]),
     "UnevenVersions": ([{"node1": 'version="9"'}], [{"other": 'version="9"'}]),
     "LoopLag": ([slow("node1")], [fast("node1")]),
@@ -62,6 +73,10 @@ CASES = {
     "JobAbandoned": (
         [{"since": "1100+0", "state_": 'state="abandoned"'}],
         [{"since": "500+0", "state_.*node1": 'state="abandoned"', "has_leader.*node1": "0+0"}],
+    ),
+    "JobPausedAfterFailure": (
+        [{"paused": "500+0"}],
+        [{"paused": "700+0"}, {"paused": "-3100+0"}, {"paused": "500+0", "has_leader": "0+0"}],
     ),
     "JobFailed": ([{"since": "1400+0", "state_": 'state="failed"'}], [{}, {"since": "-3000+0", "state_": 'state="failed"'}]),
     "JobStandsStill": (
@@ -74,6 +89,17 @@ CASES = {
     ),
     "JobKeepsRestarting": ([{"restarts": "0+0.2"}], [{"restarts": "50+0"}, {"restarts": "0+1", "_state": 'state="succeeded"'}]),
 }
+
+
+async def pause_after_failure(gateway):
+    leases = {node: int(gateway.lease()) for node in "ab"}
+    settings = pb.JobSettings(min_nodes=2, max_nodes=2)
+    async with Client(gateway.endpoint) as client:
+        for node, lease in leases.items():
+            request = pb.JoinRequest(job="killed", node=node, incarnation="1", lease=lease, settings=settings)
+            await client.call(calls.change("Join"), request)
+        gateway.post("/v3/lease/revoke", {"ID": leases["b"]})
+        await client.call(calls.change("Leave"), pb.LeaveRequest(job="killed", node="a", incarnation="1", preempted=True))
 
 
 @pytest.fixture
@@ -95,6 +121,7 @@ def series(start_cluster, tmp_path):
     for timeout in ("20S", "50m"):
         gateway.post("/v3/lock/lock", {"name": b64("lock"), "lease": gateway.lease()}, Grpc_Timeout=timeout)
     join(gateway, "waiting", "gpu-0")
+    asyncio.run(pause_after_failure(gateway))
     found = {}
 
     def scrape():
@@ -105,7 +132,10 @@ def series(start_cluster, tmp_path):
                 labels = {**sample.labels, "job": "raftkv-etcd", "cluster": name, "instance": instance}
                 text = ",".join(f'{key}="{value}"' for key, value in sorted(labels.items()))
                 found[f"{sample.name}{{{text}}}"] = sample.value
-        return all(re.search(late, "\n".join(found)) for late in ("clock_ahead.*node1", "match_index", "state_since.*node1"))
+        return all(
+            re.search(late, "\n".join(found))
+            for late in ("clock_ahead.*node1", "match_index", "state_since.*node1.*waiting", "after_failure")
+        )
 
     cluster.wait_until(scrape, "the members have probed each other")
     return found

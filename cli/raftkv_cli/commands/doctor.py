@@ -4,7 +4,7 @@ import json
 import shutil
 import sys
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import datetime
 
 import click
@@ -15,8 +15,8 @@ from raftkv_cli.command import Command
 from raftkv_cli.formats.terminal import visible
 from raftkv_cli.inspection import cluster_checks, member_checks
 from raftkv_cli.inspection.facts import ClusterFacts
-from raftkv_cli.inspection.gather import inspect_cluster
-from raftkv_cli.inspection.jobs import inspect_jobs
+from raftkv_cli.inspection.gather import inspect_cluster, inspect_own_certificate
+from raftkv_cli.inspection.jobs import inspect_closed_jobs, inspect_jobs
 from raftkv_cli.processes.signals import run_interruptible
 
 COLOURS = {Severity.CRITICAL: "red", Severity.WARNING: "yellow", Severity.NOTE: "cyan"}
@@ -41,8 +41,12 @@ def doctor(cli: CliContext, /, *, hashes: bool) -> None:
         raise click.UsageError("doctor supports the formats simple and json")
     with cli.working_on("inspecting"):
         cluster = run_interruptible(inspect_cluster(cli, hashes=hashes))
-        of_jobs = [] if cluster.leader is None else run_interruptible(inspect_jobs(cli))
-    findings = diagnose(cluster) + of_jobs
+        findings = diagnose(cluster, inspect_own_certificate(cli, cluster.now_s))
+        if (leader := cluster.leader) is not None:
+            assert leader.status is not None
+            if any(finding.check == "near-quota" for finding in findings):
+                findings += run_interruptible(inspect_closed_jobs(cli, leader.status.dbSize))
+            findings += run_interruptible(inspect_jobs(cli))
     if cli.settings.write_out == "json":
         click.echo(json.dumps([_row(finding) for finding in findings]))
     else:
@@ -53,11 +57,11 @@ def doctor(cli: CliContext, /, *, hashes: bool) -> None:
         raise click.exceptions.Exit(1)
 
 
-def diagnose(cluster: ClusterFacts) -> list[Finding]:
-    """Runs all checks; returns the findings, most severe first."""
+def diagnose(cluster: ClusterFacts, local: Iterable[Finding] = ()) -> list[Finding]:
+    """Runs all checks; returns their findings and the `local` ones, most severe first."""
     found = [finding for check in (*cluster_checks.CHECKS, *member_checks.CHECKS) for finding in check(cluster)]
     order = list(Severity)
-    return sorted(found, key=lambda finding: order.index(finding.severity))
+    return sorted([*found, *local], key=lambda finding: order.index(finding.severity))
 
 
 def last_comparison(cluster: ClusterFacts) -> str:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from raftkv import health_rules
 from raftkv.health_rules import Finding, Severity
 from raftkv.pb import rpc
-from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
+from raftkv_cli.inspection.facts import EXPIRED_CHAIN, ClusterFacts, MemberFacts
 
 EXPIRED_CRL = 'A member whose revocation list (--client-crl-file) has expired rejects all clients, and logs "CRL has expired": replace that file.'
 TLS_ADVICE = (
@@ -16,7 +16,7 @@ TLS_ADVICE = (
         "Use a name or address of its certificate in --endpoints, or issue one for this name: raftkv cert member --host",
     ),
     (
-        "TLS: certificate has expired",
+        EXPIRED_CHAIN,
         "Renew its certificate (raftkv cert renew NAME), and replace the file; no restart is needed.",
     ),
     ("name its authority", "Give --cacert the certificate of the authority that has signed the member's."),
@@ -51,7 +51,7 @@ def check_responding(cluster: ClusterFacts) -> Iterator[Finding]:
         elif "TLS" in member.error or "certificate" in member.error:
             yield replace(
                 health_rules.unreachable(member.name, _failure("TLS fails", member)),
-                advice=next(advice for cause, advice in TLS_ADVICE if cause in member.error),
+                advice=_tls_advice(member, cluster.now_s),
             )
         elif member.never_started:
             yield health_rules.not_started(member.name, member.id)
@@ -65,6 +65,12 @@ def check_responding(cluster: ClusterFacts) -> Iterator[Finding]:
             problem=_failure("it is not a member's client URL, and does not respond", endpoint),
             advice="Correct it in --endpoints and in the settings of clients, or remove it there. `raftkv member list` shows the URLs.",
         )
+
+
+def _tls_advice(member: MemberFacts, now_s: float) -> str:
+    if member.issuer is not None and member.issuer.ends <= now_s:
+        return health_rules.RENEW_ISSUER
+    return next(advice for cause, advice in TLS_ADVICE if cause in member.error)
 
 
 def _failure(what: str, member: MemberFacts) -> str:

@@ -3,8 +3,12 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from raftkv.health_rules import Issuer
 from raftkv.pb import rpc
 from raftkv_cli.inspection.scrape import Scrape
+
+EXPIRED_CHAIN = "TLS: certificate has expired"
+"""OpenSSL's error for any certificate of a member's chain."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,6 +33,8 @@ class MemberFacts:
     """Seconds by which its clock is ahead of the local one. The HTTP `Date` header has a resolution of one second."""
     certificate_ends: float | None = None
     """Expiry of its certificate for clients, in seconds since 1970."""
+    issuer: Issuer | None = None
+    """The CA of that certificate that expires first, from its chain and --cacert."""
     hashed: rpc.HashKVResponse | None = None
     """Checksum at a revision that all members have."""
     unread: Mapping[str, str] = field(default_factory=dict)

@@ -12,17 +12,19 @@ import asyncio
 import re
 import socket
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from email.utils import parsedate_to_datetime
+from pathlib import Path
 
 from raftkv.client.transport.endpoint import parse_endpoint
 from raftkv.clock import unix_time
 from raftkv.errors import NotAllowedError, RaftKVError
+from raftkv.health_rules import Finding, check_issuer, check_own_certificate
 from raftkv.pb import rpc
 from raftkv_cli.cli_context import CliContext
 from raftkv_cli.http_get import http_get, http_url
-from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
+from raftkv_cli.inspection.facts import EXPIRED_CHAIN, ClusterFacts, MemberFacts
 from raftkv_cli.inspection.scrape import Scrape
 
 METRICS_TIMEOUT_S = 5.0
@@ -136,7 +138,10 @@ async def _query_member(cli: CliContext, endpoint: str, member: rpc.Member | Non
         async with cli.client(endpoint) as client:
             facts = replace(facts, status=await client.status(endpoint))
     except RaftKVError as error:
-        return replace(facts, error=str(error), denied=isinstance(error, NotAllowedError))
+        facts = replace(facts, error=str(error), denied=isinstance(error, NotAllowedError))
+        if EXPIRED_CHAIN in facts.error:
+            return await asyncio.to_thread(_with_certificate, cli, facts)
+        return facts
     facts = await asyncio.to_thread(_with_metrics, cli, facts)
     if http_url(cli, endpoint).startswith("https:"):
         facts = await asyncio.to_thread(_with_certificate, cli, facts)
@@ -222,9 +227,41 @@ def _with_certificate(cli: CliContext, facts: MemberFacts) -> MemberFacts:
             context.wrap_socket(plain, server_hostname=address.host) as encrypted,
         ):
             shown = encrypted.getpeercert(binary_form=True)
+            chain = encrypted._sslobj.get_unverified_chain()  # type: ignore[attr-defined]  # noqa: SLF001 (public from Python 3.13)
     except OSError as error:
         return _without(facts, "its certificate", error)
     assert shown is not None  # a TLS server always presents one
     from cryptography import x509
 
+    from raftkv.tls.issuers import certificates_in, first_to_expire
+
+    presented = certificates_in("".join(each.public_bytes() for each in chain).encode())
+    facts = replace(facts, issuer=first_to_expire(presented, certificates_in(_trusted(cli))))
     return replace(facts, certificate_ends=x509.load_der_x509_certificate(shown).not_valid_after_utc.timestamp())
+
+
+def inspect_own_certificate(cli: CliContext, now_s: float) -> Iterator[Finding]:
+    """Checks --cert and its CAs, which needs no member."""
+    file = cli.settings.cert
+    if not file:
+        return
+    from raftkv.tls.issuers import certificates_in, first_to_expire
+
+    presented = certificates_in(_read(file))
+    if not presented:
+        return
+    ends = presented[0].not_valid_after_utc.timestamp()
+    yield from check_own_certificate(file, left_s=ends - now_s, lifetime_s=ends - presented[0].not_valid_before_utc.timestamp())
+    if issuer := first_to_expire(presented, certificates_in(_trusted(cli))):
+        yield from check_issuer(file, "client", issuer.name, issuer.ends - now_s)
+
+
+def _trusted(cli: CliContext) -> bytes:
+    return _read(cli.settings.cacert) if cli.settings.cacert and not cli.settings.insecure_skip_tls_verify else b""
+
+
+def _read(file: str) -> bytes:
+    try:
+        return Path(file).read_bytes()
+    except OSError:  # the client reports it
+        return b""

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from math import inf, isfinite
 
 from raftkv import health_rules
-from raftkv.health_rules import Finding, Severity
+from raftkv.health_rules import Finding, Issuer, Severity
 from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
 from raftkv_cli.inspection.scrape import Scrape
 
@@ -60,7 +60,8 @@ def check_latencies(cluster: ClusterFacts) -> Iterator[Finding]:
         yield from health_rules.check_disk(member.name, _p99(metrics, "etcd_disk_wal_fsync_duration_seconds"))
         yield from health_rules.check_loop(member.name, _p99(metrics, "raftkv_loop_lag_seconds"))
         yield from health_rules.check_commits(member.name, _p99(metrics, "etcd_disk_backend_commit_duration_seconds"))
-        yield from health_rules.check_network(member.name, _p99(metrics, ROUND_TRIPS))
+        timeout_s = metrics.value("raftkv_election_timeout_seconds")
+        yield from health_rules.check_network(member.name, _p99(metrics, ROUND_TRIPS), election_timeout_s=timeout_s)
     yield from _check_leader_distance(cluster)
 
 
@@ -105,8 +106,19 @@ def check_certificates(cluster: ClusterFacts) -> Iterator[Finding]:
         for use, end in sorted(ends.items()):
             assert end is not None
             yield from health_rules.check_certificate(member.name, use, end - cluster.now_s)
+        for use, issuer in sorted(_issuers(member).items()):
+            yield from health_rules.check_issuer(member.name, use, issuer.name, issuer.ends - cluster.now_s)
         for labels, end in member.metrics.each("raftkv_crl_expiry_timestamp_seconds") if member.metrics else ():
             yield from health_rules.check_revocation_list(member.name, labels["use"], end - cluster.now_s)
+
+
+def _issuers(member: MemberFacts) -> dict[str, Issuer]:
+    """By use. The member and this command may have different copies of a renewed CA, so the earlier expiry counts."""
+    issuers = {} if member.issuer is None else {"client": member.issuer}
+    for labels, end in member.metrics.each("raftkv_ca_expiry_timestamp_seconds") if member.metrics else ():
+        reported = Issuer(ends=end, name=labels["issuer"])
+        issuers[labels["use"]] = min(reported, issuers.get(labels["use"], reported))
+    return issuers
 
 
 def check_space(cluster: ClusterFacts) -> Iterator[Finding]:

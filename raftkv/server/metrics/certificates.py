@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
 from math import inf
 from pathlib import Path
 
@@ -9,7 +10,7 @@ import structlog
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from raftkv import health_rules
-from raftkv.health_rules import Finding
+from raftkv.health_rules import Finding, Issuer
 
 log = structlog.get_logger(__name__)
 
@@ -20,7 +21,14 @@ _PEM_CRL = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.
 class Certificates:
     """Reads the files of a node, by use. A file is read again when it has changed; one that cannot be read is left out."""
 
-    def __init__(self, files: Mapping[str, Path], revocation_lists: Mapping[str, Path] | None = None) -> None:
+    def __init__(
+        self,
+        files: Mapping[str, Path],
+        revocation_lists: Mapping[str, Path] | None = None,
+        trusted: Mapping[str, Path] | None = None,
+    ) -> None:
+        self._files = files
+        self._trusted = trusted or {}
         self._certificates = _ExpiringFiles(files, _certificate_expiry)
         self._revocation_lists = _ExpiringFiles(revocation_lists or {}, _crl_expiry)
         self._warned: list[tuple[str, health_rules.Severity]] = []
@@ -36,6 +44,23 @@ class Certificates:
             for use, _, expiry in files.expiries():
                 family.add_metric([use], expiry)
             yield family
+        family = GaugeMetricFamily(
+            "raftkv_ca_expiry_timestamp_seconds", "Earliest expiry time of the CAs in use.", labels=["use", "issuer"]
+        )
+        for use, issuer in self.issuers():
+            family.add_metric([use, issuer.name], issuer.ends)
+        yield family
+
+    def issuers(self) -> Iterator[tuple[str, Issuer]]:
+        """Yields each use with its CA that expires first."""
+        for use, file in self._files.items():
+            trusted = self._trusted.get(use)
+            try:
+                issuer = _read_issuer(file, trusted, tuple(each.stat().st_mtime_ns for each in (file, trusted) if each))
+            except OSError:
+                continue
+            if issuer is not None:
+                yield use, issuer
 
     def seconds_left(self, now_s: float) -> dict[str, dict[str, float]]:
         """Returns the time until the expiry of the `certificates` and of the `revocation_lists`, each by use."""
@@ -48,6 +73,8 @@ class Certificates:
         """Yields what has expired or expires soon, with the file as its subject."""
         for use, file, expiry in self._certificates.expiries():
             yield from health_rules.check_certificate(str(file), use, expiry - now_s)
+        for use, issuer in self.issuers():
+            yield from health_rules.check_issuer(str(self._files[use]), use, issuer.name, issuer.ends - now_s)
         for use, file, expiry in self._revocation_lists.expiries():
             yield from health_rules.check_revocation_list(str(file), use, expiry - now_s)
 
@@ -78,6 +105,13 @@ class _ExpiringFiles:
             except (OSError, ValueError):
                 continue
             yield use, file, known[1]
+
+
+@lru_cache(maxsize=4)
+def _read_issuer(file: Path, trusted: Path | None, _modified_ns: tuple[int, ...]) -> Issuer | None:
+    from raftkv.tls.issuers import certificates_in, first_to_expire  # noqa: PLC0415 (as below)
+
+    return first_to_expire(certificates_in(file.read_bytes()), certificates_in(trusted.read_bytes()) if trusted else [])
 
 
 def _certificate_expiry(pem: bytes) -> float:

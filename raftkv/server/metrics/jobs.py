@@ -14,6 +14,7 @@ Values from heartbeats (raftkv.server.stragglers) are known and reported by the 
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from heapq import nlargest
 from typing import Final
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
@@ -93,6 +94,7 @@ def job_samples(jobs: Mapping[str, Job], times: JobTimes, limit: int = MAX_JOBS)
     urgent = most_urgent([job for job in known if needs_attention(job, now_ms)], MAX_JOBS_SHOWN)
     yield from _job_metrics(active)
     yield from _state_metrics(list(dict.fromkeys([*urgent, *active]))[:MAX_JOBS_SHOWN])
+    yield _paused_after_failure(known)
     yield from _progress_metrics(times.steps[:MAX_JOBS_SHOWN])
 
 
@@ -106,6 +108,20 @@ def _state_metrics(jobs: list[Job]) -> Iterator[Metric]:
         if since_ms := state_since_ms(job):
             since.add_metric(values, since_ms / 1000)
     yield from (state, since)
+
+
+def _paused_after_failure(jobs: list[Job]) -> Metric:
+    """A scheduler that stops the survivors of a failure pauses their job, as a preemption does. Only the stored cause differs."""
+    family = GaugeMetricFamily(
+        "raftkv_job_paused_after_failure_timestamp_seconds",
+        "When the job was paused, if its last world has failed.",
+        labels=["training_job"],
+    )
+    paused = [job for job in jobs if job.rounds.paused and job.ending.cause is not None]
+    for job in nlargest(MAX_JOBS_SHOWN, paused, key=state_since_ms):
+        if since_ms := state_since_ms(job):
+            family.add_metric([job.name], since_ms / 1000)
+    return family
 
 
 def _job_metrics(jobs: list[Job]) -> Iterator[Metric]:

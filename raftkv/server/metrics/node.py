@@ -78,6 +78,7 @@ class NodeMetrics(Collector):
         yield GaugeMetricFamily("raftkv_is_voter", "Whether this member counts in the quorum.", int(replica.is_voter))
         yield CounterMetricFamily("etcd_server_leader_changes_seen_total", "Leader changes.", metrics.leader_changes)
         yield CounterMetricFamily("etcd_server_heartbeat_send_failures_total", "Heartbeats sent late.", metrics.late_heartbeats)
+        yield GaugeMetricFamily("raftkv_election_timeout_seconds", "--election-timeout.", replica.settings.election_timeout_s)
         yield GaugeMetricFamily("raftkv_raft_term", "Current Raft term.", replica.term)
         yield GaugeMetricFamily("raftkv_raft_log_entries", "Committed entries in the log.", replica.log_entries)
 

@@ -30,6 +30,7 @@ from raftkv.server.node.component_settings import (
     limits,
     revocation_lists,
     server_options,
+    trusted_ca_files,
     watch_settings,
 )
 from raftkv.server.node.descriptors import connections_within_limit
@@ -154,7 +155,7 @@ def _sources(node: Node, config: ServerConfig, calls: CallCounts) -> Sources:
         probes=node.probes,
         calls=calls,
         health=HealthCounts(),
-        certificates=Certificates(certificate_files(config), revocation_lists(config)),
+        certificates=Certificates(certificate_files(config), revocation_lists(config), trusted_ca_files(config)),
         growth=Growth(node.replica, auto_compaction=bool(config.compaction_retention)),
         lag=node.lag,
         leases=node.leases,

@@ -100,6 +100,12 @@ def certificate_files(config: ServerConfig) -> dict[str, Path]:
     return {use: tls.cert_file for use, tls in settings.items() if tls is not None}
 
 
+def trusted_ca_files(config: ServerConfig) -> dict[str, Path]:
+    """Returns the node's CA bundles by use."""
+    settings = {"client": config.client_tls, "peer": config.peer_tls}
+    return {use: tls.trusted_ca_file for use, tls in settings.items() if tls is not None and tls.trusted_ca_file is not None}
+
+
 def revocation_lists(config: ServerConfig) -> dict[str, Path]:
     """Returns the node's revocation lists by use."""
     settings = {"client": config.client_tls, "peer": config.peer_tls}

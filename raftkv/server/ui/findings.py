@@ -72,6 +72,8 @@ def _member(member: Json, name: str, committed: int) -> Iterator[Finding]:
     yield from health_rules.check_descriptors(name, member.get("files", 0), member.get("max_files", 0))
     for use, left_s in member.get("certificates", {}).items():
         yield from health_rules.check_certificate(name, use, left_s)
+    for use, issuer in member.get("issuers", {}).items():
+        yield from health_rules.check_issuer(name, use, issuer["name"], issuer["left_s"])
     for use, left_s in member.get("revocation_lists", {}).items():
         yield from health_rules.check_revocation_list(name, use, left_s)
     skew = max(member.get("clocks", {}).values(), key=abs, default=0.0)
@@ -88,9 +90,10 @@ def _latencies(member: Json, name: str) -> Iterator[Finding]:
         (health_rules.check_disk, "sync", recent_sync_ms),
         (health_rules.check_loop, "lag", recent_lag_ms),
         (health_rules.check_commits, "commit", None),
-        (health_rules.check_network, "round_trip", None),
     ):
         yield from list(check(name, since_start.get(what, 0.0))) or [
             replace(finding, display=f"in the last seconds, {finding.text}")
             for finding in check(name, (recent_ms or 0.0) / 1000)
         ]
+    timeout_s = member.get("election_timeout_s", 0.0)
+    yield from health_rules.check_network(name, since_start.get("round_trip", 0.0), election_timeout_s=timeout_s)

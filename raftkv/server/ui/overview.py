@@ -94,6 +94,10 @@ def _health(sources: Sources) -> Json:
         "max_files": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
         "jobs_kept": sum(bool(job.nodes.members or job.checkpoints.complete) for job in jobs.jobs.values()),
         "max_jobs": jobs.rules.max_jobs,
+        "election_timeout_s": sources.replica.settings.election_timeout_s,
+        "issuers": {
+            use: {"name": each.name, "left_s": each.ends - unix_time()} for use, each in sources.certificates.issuers()
+        },
         **sources.certificates.seconds_left(unix_time()),
     }
 

@@ -1,6 +1,8 @@
 import asyncio
 from typing import Any, cast
 
+import pytest
+
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import JobSettings, Phase
 from raftkv.server.metrics.jobs import MAX_JOBS_SHOWN, JobTimes, job_samples
@@ -9,6 +11,7 @@ from raftkv.server.state.jobs.nodes import JobNode
 from raftkv.server.state.jobs.part import Effects
 from raftkv.server.state.jobs.rounds import World
 from raftkv_chaos.sim.machine.loop import run
+from tests.server.state.jobs.jobs import JOB, Jobs, settings
 
 
 def job(name: str, phase: Phase, *, had_a_world: bool = False) -> Job:
@@ -84,3 +87,38 @@ def test_open_jobs_have_series_before_closed_ones() -> None:
         assert "raftkv_job_round|z" in shown(jobs, JobTimes(lambda: jobs))
 
     run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("events", "has_failed"),
+    [
+        ("die:c stop:a stop:b", True),
+        ("error:a stop:b die:c stop:a", True),
+        ("notice:a notice:b die:c stop:a stop:b", True),
+        ("stop:c stop:a stop:b", False),
+        ("error:a stop:c stop:b stop:a", False),
+        ("notice:c die:c stop:a stop:b", False),
+        ("die:c join:a join:b join:d stop:a stop:b stop:d", False),
+    ],
+)
+async def test_a_pause_after_a_failure_has_a_series_until_the_job_resumes(events, has_failed):
+    jobs = Jobs(settings(3, 3))
+    token = jobs.join_all("a", "b", "c").token
+    actions = {
+        "die": jobs.die,
+        "join": lambda node: jobs.join(node, after=token),
+        "error": lambda node: jobs.join(node, after=token, failure="connection reset"),
+        "notice": lambda node: jobs.change(preempt=pb.PreemptRequest(job=JOB, node=node)),
+        "stop": lambda node: jobs.change(leave=pb.LeaveRequest(job=JOB, node=node, incarnation="1", preempted=True)),
+    }
+    for action, node in (each.split(":") for each in events.split()):
+        actions[action](node)
+    jobs = jobs.restarted()
+    state = pb.JobState(kind=pb.JobState.PAUSED, round=jobs.look().round, since_ms=7000)
+    jobs.rendezvous.jobs[JOB].progress.record_goodput(pb.Goodput(state=state))
+    name = f"raftkv_job_paused_after_failure_timestamp_seconds|{JOB}"
+    samples = shown(jobs.rendezvous.jobs, JobTimes(dict))
+    assert samples[f"raftkv_job_state|{JOB}|paused"] == 1
+    assert samples.get(name) == (7 if has_failed else None)
+    jobs.join("e")
+    assert name not in shown(jobs.rendezvous.jobs, JobTimes(dict))

@@ -1,0 +1,80 @@
+"""Finds the CA certificate whose expiry invalidates a chain first.
+
+Signatures decide which CAs are in use, because a bundle may keep a retired CA of the same name. A renewed or cross-signed CA gives a
+certificate several chains, of which the longest-lived counts. As in OpenSSL, trusted certificates take precedence over presented ones.
+"""
+
+import re
+import warnings
+from collections.abc import Sequence
+from contextlib import suppress
+from math import inf
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+
+from raftkv.health_rules import Issuer
+
+_PEM = re.compile(rb"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
+
+warnings.filterwarnings("ignore", module=re.escape(__name__))  # public bundles have roots with the deprecated serial number 0
+
+
+def certificates_in(pem: bytes) -> list[x509.Certificate]:
+    """Skips keys, and certificates that only OpenSSL can parse."""
+    found = []
+    for block in _PEM.findall(pem):
+        with suppress(ValueError, x509.InvalidVersion):
+            certificate = x509.load_pem_x509_certificate(block)
+            _as_issuer(certificate)  # names are parsed on first use
+            found.append(certificate)
+    return found
+
+
+def first_to_expire(presented: Sequence[x509.Certificate], trusted: Sequence[x509.Certificate]) -> Issuer | None:
+    """`presented`: a certificate, then its intermediates. Returns None if no CA is known.
+
+    The longest-lived trusted CA counts even if it is not in the chain, because after its expiry no peer is accepted.
+    """
+    if not presented:
+        return None
+    in_use = _issuers(presented, trusted)
+    if trusted:
+        in_use.append(max(trusted, key=_expiry))
+    return min((_as_issuer(each) for each in in_use if each != presented[0]), default=None)
+
+
+def _issuers(presented: Sequence[x509.Certificate], trusted: Sequence[x509.Certificate]) -> list[x509.Certificate]:
+    """A best-first search that visits each certificate once."""
+    chains = [[presented[0]]]
+    seen = {presented[0]}
+    while chains:
+        chains.sort(key=lambda chain: min(map(_expiry, chain[1:]), default=inf))
+        chain = chains.pop()
+        last = chain[-1]
+        if _signers(last, [last]):
+            return chain[1:]
+        signers = _signers(last, trusted) or _signers(last, presented)
+        if not signers:
+            # The top of an incomplete chain may be a cross-signed copy of a root that the peers trust directly.
+            return chain[1:] if last in trusted or len(chain) <= 2 else chain[1:-1]
+        chains += [[*chain, each] for each in signers if each not in seen]
+        seen.update(signers)
+    return []
+
+
+def _signers(certificate: x509.Certificate, candidates: Sequence[x509.Certificate]) -> list[x509.Certificate]:
+    found = []
+    for each in candidates:
+        with suppress(ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+            certificate.verify_directly_issued_by(each)
+            found.append(each)
+    return found
+
+
+def _expiry(certificate: x509.Certificate) -> float:
+    return certificate.not_valid_after_utc.timestamp()
+
+
+def _as_issuer(certificate: x509.Certificate) -> Issuer:
+    return Issuer(ends=_expiry(certificate), name=certificate.subject.rfc4514_string())

@@ -1,0 +1,43 @@
+"""A member reports the CAs that its connections depend on, and no others."""
+
+import os
+
+import pytest
+
+from raftkv.clock import unix_time
+from raftkv.server.metrics.certificates import Certificates
+from tests.tls.chains import issue, write
+
+ROOT = issue("root", 900)
+BEFORE_RENEWAL = issue("root", 5, key=ROOT.key)
+RETIRED = issue("root", -1)
+MIDDLE = issue("middle", 800, ROOT)
+LEAF = issue("leaf", 365, MIDDLE)
+CASES = {
+    "root": ([LEAF, MIDDLE], [BEFORE_RENEWAL, issue("next", 999)], [5]),
+    "intermediate": ([LEAF, issue("middle", 3, ROOT, key=MIDDLE.key)], [ROOT], [3]),
+    "retired": ([LEAF, MIDDLE], [RETIRED, ROOT], [800]),
+    "renewed": ([LEAF, MIDDLE], [BEFORE_RENEWAL, ROOT], [800]),
+    "renewal not trusted yet": ([LEAF, MIDDLE, ROOT], [BEFORE_RENEWAL, issue("next", 999)], [5]),
+    "cross-signed": ([LEAF, MIDDLE], [issue("root", 950, RETIRED, key=ROOT.key), RETIRED, ROOT], [800]),
+    "cross-signed public root": ([LEAF, MIDDLE, issue("root", -1, RETIRED, key=ROOT.key)], [], [800]),
+    "separate CA for clients": ([LEAF], [RETIRED, issue("clients", 7)], [7]),
+    "self-signed": ([ROOT], [ROOT], []),
+    "unknown": ([LEAF], [], []),
+}
+
+
+@pytest.mark.parametrize(("presented", "trusted", "days"), CASES.values(), ids=CASES)
+def test_the_first_ca_in_use_to_expire_is_reported(presented, trusted, days, tmp_path):
+    bundles = {"peer": write(tmp_path / "ca", *trusted)} if trusted else {}
+    certificates = Certificates({"peer": write(tmp_path / "own", *presented)}, trusted=bundles)
+    assert [round((issuer.ends - unix_time()) / 86_400) for _, issuer in certificates.issuers()] == days
+
+
+def test_a_renewed_bundle_ends_the_warning_even_with_a_malformed_entry(tmp_path):
+    bundle = write(tmp_path / "ca", BEFORE_RENEWAL)
+    os.utime(bundle, (0, 0))
+    certificates = Certificates({"peer": write(tmp_path / "own", LEAF, MIDDLE)}, trusted={"peer": bundle})
+    assert [each.check for each in certificates.findings(unix_time())] == ["certificate-authority"]
+    bundle.write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n" + write(bundle, ROOT).read_text())
+    assert not list(certificates.findings(unix_time()))
