@@ -107,12 +107,8 @@ class Choice:
     """Those from which the job has gone back to the training's start, while it has no later one."""
 
 
-class NoIntactCheckpointError(ConfigError):
-    """A training has saved, and cannot resume."""
-
-
 def choose(training: Training, record: Record, is_of_this_run: Callable[[World], bool] = lambda _: True) -> Choice:
-    """Raises NoIntactCheckpointError.
+    """Raises ConfigError if the training has checkpoints and none is intact.
 
     A stop by the program is taken back unless its world `is_of_this_run`, and the cluster has kept its record since.
     """
@@ -189,7 +185,7 @@ def _take_first_intact(choice: Choice, candidates: list[Manifest], lost: list[st
     problems = dict.fromkeys(lost, "its manifest is missing or unreadable") | problems
     described = {location: f"{location}: {problem}" for location, problem in problems.items()}
     if must_stop:
-        raise NoIntactCheckpointError(
+        raise ConfigError(
             f"job {training.job} has no intact checkpoint ({'; '.join([*described.values()][:3])})."
             " All nodes need the same file system."
             " Restore the files, or start from nothing with another job name and another folder"

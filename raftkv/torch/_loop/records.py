@@ -17,16 +17,7 @@ from raftkv.training import storage
 from raftkv.training.fence import has_claims
 from raftkv.training.late_files import has_files
 from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress
-from raftkv.training.resume import (
-    RESUME_FROM,
-    Choice,
-    NoIntactCheckpointError,
-    Record,
-    Training,
-    choose,
-    choose_from_other_job,
-    warning_about,
-)
+from raftkv.training.resume import RESUME_FROM, Choice, Record, Training, choose, choose_from_other_job, warning_about
 
 ANNOUNCE_WAIT_S = 1.0
 
@@ -112,15 +103,12 @@ def _choose_patiently(choose_now: Callable[[], Choice]) -> Choice:
         log(f"waiting up to {seconds:g} s for {awaited}")
 
     for _ in this_program().storage_wait.attempts(on_wait):
-        with suppress(NoIntactCheckpointError):
+        with suppress(ConfigError):
             choice = choose_now()
             if not choice.awaited:
                 return choice
             awaited = choice.awaited
-    try:
-        return choose_now()
-    except NoIntactCheckpointError as error:
-        raise ConfigError(str(error)) from None
+    return choose_now()
 
 
 def _note_others(training: Training, choice: Choice, patterns: Sequence[str]) -> bool:
