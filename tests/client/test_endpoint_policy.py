@@ -64,3 +64,10 @@ def test_a_client_that_is_far_from_all_members_rarely_probes(policy, connect_s, 
 def test_one_slow_connect_causes_only_one_probe(policy):
     assert not policy.choose_nearer(FAR, ALL, {FAR: 0.001}, 0)
     assert not policy.begin_probe(FAR, ALL, 10_000)
+
+
+def test_a_call_that_was_cancelled_long_ago_does_not_shorten_the_wait_for_the_next_election(policy):
+    failure = NoLeaderError()
+    failure.election_timeouts = 0
+    policy.election_pause_s(failure, now=0, deadline=5)
+    assert policy.election_pause_s(failure, now=60, deadline=65)

@@ -134,6 +134,14 @@ def test_a_call_at_a_partitioned_member_succeeds_at_another(leaderless_s, timeou
     simulate(scenario)
 
 
+def test_a_programs_own_short_timeout_suffices_at_a_newly_partitioned_member():
+    async def scenario(cluster, client):
+        await partition_member_1(cluster)
+        assert await asyncio.wait_for(member_of(client), 0.7) != 1
+
+    simulate(scenario)
+
+
 @pytest.mark.parametrize("partitioned_s", [0, 4])
 @pytest.mark.parametrize("stream", ["watch", "keepalive"])
 def test_a_stream_waits_for_no_election_and_moves_calls_only_out_of_a_partition(stream, partitioned_s):

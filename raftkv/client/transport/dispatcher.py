@@ -556,6 +556,9 @@ class CallDispatcher:
         """Pauses; or leaves the endpoint, adds it to `leaderless`, and returns False. Neither is a failure of the connection."""
         pause_s = self._policy.election_pause_s(failure, now=self.loop.time(), deadline=deadline)
         if pause_s is not None:
+            if self._policy.begin_cross_check(self.loop.time()):
+                for other in (each for each in self._endpoints.all if each != endpoint):
+                    self.background.start(self._cross_check(endpoint, other), f"check the quorum of {other}")
             await asyncio.sleep(pause_s)
             return True
         self._leave(endpoint)
@@ -564,6 +567,12 @@ class CallDispatcher:
         else:
             leaderless.append(endpoint)
         return False
+
+    async def _cross_check(self, leaderless: ServerAddress, other: ServerAddress) -> None:
+        """The current member is checked last, because the election may just have ended."""
+        if await self._has_quorum(other) and not await self._has_quorum(leaderless) and leaderless == self._endpoints.current:
+            self._policy.left(leaderless, self._endpoints.all, self.loop.time())
+            self._endpoints.prefer(other, over=leaderless)
 
     def _waits_at_member(self, leaderless: Sequence[ServerAddress], deadline: float) -> bool:
         return self._policy.waits_at_member(len(leaderless), now=self.loop.time(), deadline=deadline)

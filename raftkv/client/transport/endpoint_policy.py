@@ -2,6 +2,7 @@
 
     the current member                                          the client
     has no leader                                               stays, and repeats the call
+    ... for CROSS_CHECK_S, but a quorum confirms another        leaves for that one
     ... for PARTITIONED_TIMEOUTS election timeouts, it reports  leaves
     ... for UNREPORTED_WAIT_S, and reports nothing              leaves
     ... for as long as the call has left                        leaves, so a call spends at most half of its timeout on waiting
@@ -26,6 +27,10 @@ PARTITIONED_TIMEOUTS = 3
 """An election takes fewer election timeouts, even with a split vote."""
 UNREPORTED_WAIT_S = 3.0
 """The same time with the default election timeout of etcd and raftkv."""
+CROSS_CHECK_S = 0.2
+"""Longer than a leader transfer within a data center. A program's own timeout, as for a lock, may be far below that of its call."""
+SAME_ELECTION_S = 1.0
+"""After a longer time without a rejection, a member that reports an election may report a new one."""
 MIN_PAUSE_S = 0.01
 MAX_PAUSE_S = 0.25
 """Between attempts in an election. The pauses grow with its duration, because a leader transfer takes only milliseconds."""
@@ -86,14 +91,18 @@ class EndpointPolicy:
         self._histories: dict[ServerAddress, _History] = {}
         self._leaderless_since: float | None = None
         """Shared by all calls, so that a client also leaves if its program cancels each call early."""
+        self._rejected_at = -inf
+        self._has_cross_checked = False
         self._probe_at = -inf
 
     # --- staying and leaving
 
     def election_pause_s(self, failure: NoLeaderError, *, now: float, deadline: float) -> float | None:
         """Returns the pause before a rejected call is repeated at the same member; None: the client leaves."""
-        if self._leaderless_since is None:
+        if self._leaderless_since is None or (is_election(failure) and now - self._rejected_at > SAME_ELECTION_S):
             self._leaderless_since = now
+            self._has_cross_checked = False
+        self._rejected_at = now
         since = self._leaderless_since
         leave_at = (since + deadline) / 2
         if failure.election_timeouts is None:
@@ -104,6 +113,13 @@ class EndpointPolicy:
             return None
         pause_s = min(MIN_PAUSE_S + (now - since) / 2, MAX_PAUSE_S, leave_at - now)
         return self._rng.uniform(pause_s / 2, pause_s)
+
+    def begin_cross_check(self, now: float) -> bool:
+        """Whether to check now if another member has a quorum, in which case there is no election. True once for each wait."""
+        if self._has_cross_checked or self._leaderless_since is None or now - self._leaderless_since < CROSS_CHECK_S:
+            return False
+        self._has_cross_checked = True
+        return True
 
     def waits_at_member(self, leaderless: int, *, now: float, deadline: float) -> bool:
         """Whether a call that has found this many members without a leader, and none with one, lets the next hold it.
