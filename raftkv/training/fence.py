@@ -17,7 +17,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
-from urllib.parse import quote
 
 from raftkv.clock import unix_time
 from raftkv.errors import RoundOverError
@@ -42,11 +41,7 @@ class Claim(NamedTuple):
 
 def has_claims(folder: str, job: str) -> bool:
     """Whether any world of the job has resumed or begun a save there."""
-    return storage.exists(_path(folder, "claims", job))
-
-
-def _path(folder: str, kind: str, job: str) -> str:
-    return f"{folder}/.raftkv-{kind}-{quote(job, safe='')[:200]}"
+    return storage.exists(storage.job_file(folder, "claims", job))
 
 
 class Fence:
@@ -65,8 +60,8 @@ class Fence:
         now: Callable[[], float] = unix_time,
     ) -> None:
         """Writes nothing. `is_of_this_cluster` is called at most once, here; it returns None if it has no evidence."""
-        self._claims_path = _path(folder, "claims", job)
-        self._number_path = _path(folder, "world", job)
+        self._claims_path = storage.job_file(folder, "claims", job)
+        self._number_path = storage.job_file(folder, "world", job)
         """The only file that raftkv 0.2 reads and writes."""
         self._has_claimed = False
         self.number = token

@@ -26,6 +26,15 @@ SHARD_SUFFIX = ".distcp"
 TRAINER_STATE = "trainer_state.json"
 """Hugging Face's Trainer writes it last."""
 DIGESTS = "raftkv-digests.json"
+LOADED_BY_ALL = re.compile(
+    r"""
+      (.*/)?(\.metadata|__\d+_\d+\.distcp)
+    | trainer_state\.json | optimizer\.pt | scheduler\.pt
+    | (pytorch_|adapter_)?model(-\d+-of-\d+)?\.(safetensors|bin)(\.index\.json)?
+    """,
+    re.VERBOSE,
+)
+"""The files of torch and of the Trainer that any worker's load may read. A program may add others, such as an export."""
 _PICKLED_SHARD = re.compile(rb"\x8c.(__\d+_\d+\.distcp)\x94", re.DOTALL)
 """A whole string, between the opcodes SHORT_BINUNICODE and MEMOIZE. Unpickling needs torch, and many seconds in a large world."""
 
@@ -75,5 +84,5 @@ def has_files(location: str, names: Iterable[str]) -> bool:
     if storage.is_url(location):  # all nodes see an object once it is written
         return storage.exists_now(location)
     listed = {f"{folder}/{name}" for folder, _, found in os.walk(location) for name in found}
-    paths = {f"{location}/{name}" for name in names if name and not storage.is_transient(name)}
+    paths = {f"{location}/{name}" for name in names}
     return all(map(storage.exists, [location, *(paths - listed)]))

@@ -24,7 +24,7 @@ from raftkv.errors import ConfigError
 from raftkv.log_line import log_line
 from raftkv.training import storage
 from raftkv.training.batches import Batching
-from raftkv.training.late_files import DIGESTS, METADATA, SHARD_SUFFIX, TRAINER_STATE, rank_file, shards_of
+from raftkv.training.late_files import DIGESTS, LOADED_BY_ALL, METADATA, SHARD_SUFFIX, TRAINER_STATE, rank_file, shards_of
 
 NAME = "raftkv.json"
 FORMAT = 1
@@ -187,10 +187,15 @@ class Manifest:
         return os.path.realpath(self.folder) == os.path.realpath(folder)
 
     @property
-    def is_marked_copy(self) -> bool:
-        """A subclass of the Trainer may copy a checkpoint to another name within its save, and so with the mark."""
+    def is_copy(self) -> bool:
+        """For the loop and the Trainer: whether the checkpoint has another name than its save gave it."""
         own_names = rf"checkpoint-{self.step}|step-{self.step:08}-world-[\d-]+"
-        return self.unfinished and not self.survivor and not re.fullmatch(own_names, posixpath.basename(self.location))
+        return bool(self.serial) and not self.survivor and not re.fullmatch(own_names, posixpath.basename(self.location))
+
+    @property
+    def is_marked_copy(self) -> bool:
+        """A subclass of the Trainer may copy a checkpoint within its save, and so with the mark."""
+        return self.unfinished and self.is_copy
 
     def has_last_file(self) -> bool:
         """Whether the framework has finished this save, whatever the manifest says."""
@@ -212,6 +217,13 @@ class Manifest:
         needed = shards_of(self.location, files) | {name for name in self.late_files if not name.endswith(SHARD_SUFFIX)}
         late = {name for name in needed if files.get(name, _EMPTY) == _EMPTY}
         return replace(self, files={name: each for name, each in files.items() if name not in late}, late_files=sorted(late))
+
+    def needed_files(self) -> list[str]:
+        """Those that each worker must see."""
+        names = [name for name, summary in self.files.items() if summary != _EMPTY and LOADED_BY_ALL.fullmatch(name)]
+        if METADATA in self.files and DIGESTS in self.files:  # with the Trainer, only the first worker reads them
+            names.append(DIGESTS)
+        return names + self.late_files
 
     def damage(self, *, is_shared: bool = True) -> str:
         """Describes the damage to the checkpoint's files; empty if they are intact. `is_shared`: as in `Training`."""

@@ -28,7 +28,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain, count
 
 from raftkv.errors import ConfigError
-from raftkv.training import manifest, storage
+from raftkv.training import manifest, rotated, storage
 from raftkv.training.manifest import OFFERED, START, Manifest, World
 
 RESUME_FROM = "RAFTKV_RESUME_FROM"
@@ -122,6 +122,10 @@ def choose(training: Training, record: Record, is_of_this_run: Callable[[World],
     own = _own(training, nearby, record)
     choice = Choice(serial=max((each.serial for each in own), default=0))
     choice.others = [each for each in without(nearby, own) if each.is_in(training.folder)]
+    is_alone = len(own) == len(nearby)
+    own = _under_one_path(own, training.folder)
+    if training.folder and any(map(record.has_discarded, own)):
+        own = rotated.as_unannounced(training.folder, training.job, own)
     choice.completed = [each for each in own if each.location in marked and not each.unfinished]
     refused = [each for each in own if record.has_refused(each)]
     choice.skipped = [each for each in refused if _may_be_whole(each, record)]
@@ -147,11 +151,22 @@ def choose(training: Training, record: Record, is_of_this_run: Callable[[World],
             f"WARNING: skipping {max(discarded, key=lambda each: each.serial).location}, which was discarded from the job's record."
             f" If the record is outdated instead, as after restoring a backup, remove it: raftkv job remove {training.job}"
         )
-    lost = [location for location in unreadable if _may_be_own(training, location, record, alone=len(own) == len(nearby))]
+    lost = [location for location in unreadable if _may_be_own(training, location, record, alone=is_alone)]
     _take_first_intact(choice, candidates, lost, training, record)
     if not choice.usable:
         choice.messages += _finished_elsewhere(training, nearby)
     return choice
+
+
+def _under_one_path(checkpoints: list[Manifest], folder: str) -> list[Manifest]:
+    """The record may reach the training's folder by another path, and a limit on their number would count each twice."""
+    by_real_path: dict[tuple[str, str], Manifest] = {}
+    for each in checkpoints:
+        parent, name = posixpath.split(each.location)
+        key = os.path.realpath(parent), name
+        if key not in by_real_path or each.location.startswith(f"{folder}/"):
+            by_real_path[key] = each
+    return [*by_real_path.values()]
 
 
 def _may_be_whole(refused: Manifest, record: Record) -> bool:

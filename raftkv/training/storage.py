@@ -10,6 +10,7 @@ import uuid
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any, cast
+from urllib.parse import quote
 
 _TRANSIENT = re.compile(
     r"""
@@ -60,6 +61,11 @@ def matches(folder: str, pattern: str) -> list[str]:
 def is_folder(location: str) -> bool:
     """In an object store: whether any key has this prefix."""
     return bool(remote(location).isdir(location)) if is_url(location) else Path(location).is_dir()
+
+
+def job_file(folder: str, kind: str, job: str) -> str:
+    """The path of one of the hidden files that raftkv keeps for a job beside its checkpoints."""
+    return f"{folder}/.raftkv-{kind}-{quote(job, safe='')[:200]}"
 
 
 def is_transient(name: str) -> bool:

@@ -94,7 +94,9 @@ def test_the_trainers_rotation_does_not_prefer_a_skipped_checkpoint(endpoints, t
     job.run(crash=9)
     lose_final_manifest(tmp_path / "saved/checkpoint-8")
     os.utime(tmp_path / "saved/checkpoint-8", (2**32, 2**32))  # a late upload, or a mount without times
+    shutil.copytree(tmp_path / "saved/checkpoint-4", tmp_path / "saved/milestone")
     job.run(notice=5, keep=1)
+    assert (tmp_path / "saved/milestone").exists()
     assert sorted(each.name for each in tmp_path.glob("saved/checkpoint-*")) == ["checkpoint-5", "checkpoint-8"]
 
 
@@ -143,6 +145,16 @@ def test_a_shard_that_is_still_empty_is_late_and_no_damage_once_it_has_arrived(e
     assert not saved.damage()
 
 
+def test_keep_counts_neither_a_copy_nor_a_second_path_of_a_checkpoint(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, loop, keep=2)
+    job.run(total=2)
+    shutil.copytree(saved_step(tmp_path, 1), tmp_path / "saved/milestone")
+    (tmp_path / "link").symlink_to("saved")
+    job.run(folder_of="link")
+    assert steps_in(tmp_path / "saved") == [2, 3]
+    assert (tmp_path / "saved/milestone").exists()
+
+
 def upload():
     shutil.copytree("mount-1", "mount-0", dirs_exist_ok=True)
 
@@ -186,6 +198,21 @@ def test_a_worker_loads_through_its_own_mount_point(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, mounted)
     job.run(2, total=1)
     assert "loading step 1 " in job.run(2, total=2).output
+
+
+@pytest.mark.parametrize(("hidden", "step"), [("__0_0.distcp", 1), ("raftkv-rank-0.pt", 2)])
+def test_all_fall_back_only_if_another_node_lacks_a_file_that_it_loads(endpoints, tmp_path, hidden, step):
+    def with_own_view():
+        on_own_disk()
+        loop(folder_of="/proc/self/cwd/saved")
+
+    job = Job(endpoints, tmp_path, loop)
+    job.run(2, total=2, folder_of="/proc/self/cwd/saved")
+    for node in ("node-0", "node-1"):
+        shutil.copytree(tmp_path / "saved", tmp_path / node / "saved")
+    (saved_step(tmp_path / "node-1", 2) / hidden).unlink()
+    job.program = with_own_view
+    assert f"step {step} from" in job.run(2).output
 
 
 def test_trainers_on_node_local_disks_resume_without_a_wait(endpoints, tmp_path):

@@ -11,7 +11,7 @@ import pytest
 
 from raftkv.clock import ManualClock
 from raftkv.errors import ConfigError
-from raftkv.training import manifest
+from raftkv.training import manifest, rotated
 from raftkv.training.batches import Batching
 from raftkv.training.fence import Fence
 from raftkv.training.late_files import Wait
@@ -275,3 +275,10 @@ def test_files_that_never_arrive_delay_a_process_once(monkeypatch):
     monkeypatch.setenv("RAFTKV_STORAGE_TIMEOUT", "long")
     with pytest.raises(ConfigError, match="write seconds"):
         Wait()
+
+
+def test_a_rotated_checkpoint_from_a_backup_counts_and_a_discarded_one_does_not(tmp_path):
+    record = record_of(save(tmp_path, 2))
+    rotated.add(str(tmp_path), "run", [save(tmp_path, 8)])
+    save(tmp_path, 10)
+    assert chosen(tmp_path, record) == 8

@@ -138,12 +138,16 @@ def await_files(choice: Choice, training: Training, *, may_vote: bool = True) ->
     """
 
     def is_visible(saved: Manifest) -> bool:
-        return has_files(saved.location, [*saved.files, *saved.late_files] if training.is_shared else [])
+        return has_files(saved.location, saved.needed_files() if training.is_shared else [])
 
     if not choice.usable:
         return
     chosen = choice.usable[0]
-    has_arrived = any(is_visible(chosen) for _ in this_program().storage_wait.attempts())
+
+    def on_wait(seconds: float) -> None:
+        log(f"rank {world_rank()} is waiting up to {seconds:g} s for the files of {chosen.location}", on_any_worker=True)
+
+    has_arrived = any(is_visible(chosen) for _ in this_program().storage_wait.attempts(on_wait))
     if not may_vote or not any_worker(not has_arrived)[0]:
         return
     for index, older in enumerate(choice.usable[1:], 1):

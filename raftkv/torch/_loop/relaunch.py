@@ -91,6 +91,8 @@ class Relaunch:
                 f" whose hyperparameters a resume restores. {_ANEW}. To confirm the resume, set {RESUME_FROM}={saved.job}"
             )
         if self._is_other_experiment(is_finished=is_finished):
+            if self._has_other_folder:  # this failure ends an embedded run, and so its record
+                text += f". With embed=true, also use the folder {saved.folder} again"
             raise ConfigError(text)
         log(f"WARNING: {text}")
         self._renew_world()

@@ -18,7 +18,7 @@ from raftkv.errors import RoundOverError
 from raftkv.torch._loop.agreement import any_worker, from_all_workers, sum_of_workers, world_rank
 from raftkv.torch._loop.program import Program
 from raftkv.torch._loop.records import ANNOUNCE_WAIT_S
-from raftkv.training import manifest, storage
+from raftkv.training import manifest, rotated, storage
 from raftkv.training.late_files import TRAINER_STATE
 from raftkv.training.manifest import ACCEPTED, OFFERED, START, Manifest, Progress
 from raftkv.training.resume import Choice, Training, manifests_in, without
@@ -191,7 +191,7 @@ class Saves:
 
     def beyond(self, limit: int) -> list[Manifest]:
         """The checkpoints that a limit on their number deletes."""
-        counted = [each for each in self.checkpoints if not each.survivor and not self.is_protected(each)]
+        counted = [each for each in self.checkpoints if not (each.survivor or each.is_copy or self.is_protected(each))]
         if counted:  # of earlier worlds; they may never be superseded
             passed = [each for each in self.skipped if each.scattered and each.step <= counted[0].step]
             counted += [each for each in passed if self.writes and each.lack(each.late_files)]
@@ -280,7 +280,7 @@ class Saves:
             return
         for each in own:
             manifest.remove(each.location, reason)
-        self._discard([each for each in own if not storage.exists(each.location)])
+        self._discard(own)
 
     @contextmanager
     def removing(self, location: str | None = None) -> Iterator[None]:
@@ -295,6 +295,8 @@ class Saves:
         old = [each for each in self.checkpoints[1:] if each.serial in self._removed]
         self._removed.difference_update([each.serial for each in old])
         self.checkpoints = without(self.checkpoints, old)
+        if old and world_rank() == 0:
+            rotated.add(self.training.folder, self.training.job, old)
         self._discard(old)
 
     def _discard(self, deleted: Sequence[Manifest]) -> None:
