@@ -417,14 +417,34 @@ class RaftkvCallback(TrainerCallback):
         trainer = self._trainer
         self._rotation_due = False
         saves, limit = self._run.saves, trainer.args.save_total_limit or 0
-        if limit > 0 and (saves.has_diverged or saves.has_unusable):
+        if not saves.writes:
+            return
+        if limit > 0 and (saves.has_diverged or saves.has_unusable or not _sorts_last(saves.checkpoints[0])):
             best = absolute(trainer.state.best_model_checkpoint or "")
             old = [each for each in saves.beyond(limit) if each.location != best]
+            saves.note_rotation([each for each in old if not saves.is_reserve(each)])
             saves.delete(old, f"it is beyond save_total_limit={limit}")
-        elif trainer.args.should_save:
+        else:
             with saves.removing() if limit > 0 else nullcontext():
                 private.rotate(trainer, self._folder, by_time=not is_older(transformers.__version__, OLDEST))
             saves.forget_removed()
+
+
+def _sorts_last(latest: Manifest) -> bool:
+    """Whether the Trainer's rotation takes it for the latest. That sorts by time, or by step if all times are within a second."""
+    path = Path(latest.location)
+    try:
+        saved_at = path.stat().st_mtime
+        for other in path.parent.glob(f"{PREFIX_CHECKPOINT_DIR}-*/"):
+            step = other.name.rpartition("-")[2]
+            if other == path or not step.isdecimal():
+                continue
+            margin_s = 1 if int(step) > latest.step else 0
+            if other.stat().st_mtime > saved_at - margin_s:
+                return False
+    except OSError:  # the program has moved a checkpoint
+        return True
+    return True
 
 
 def _has_lost_patience(trainer: Trainer) -> bool:

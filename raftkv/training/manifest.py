@@ -199,7 +199,14 @@ class Manifest:
 
     def has_last_file(self) -> bool:
         """Whether the framework has finished this save, whatever the manifest says."""
-        return any(storage.exists(f"{self.location}/{name}") for name in (METADATA, TRAINER_STATE))
+        if storage.exists(f"{self.location}/{METADATA}"):  # torch renames it when it is whole
+            return True
+        try:
+            with storage.open_file(f"{self.location}/{TRAINER_STATE}") as file:
+                json.load(file)
+        except (FileNotFoundError, NotADirectoryError, ValueError):
+            return False
+        return True
 
     def completed(self) -> "Manifest":
         """Drops the mark if all files are there. Only the mark of `checkpoint.steps` has what a resume needs."""

@@ -100,6 +100,14 @@ def test_the_trainers_rotation_does_not_prefer_a_skipped_checkpoint(endpoints, t
     assert sorted(each.name for each in tmp_path.glob("saved/checkpoint-*")) == ["checkpoint-5", "checkpoint-8"]
 
 
+def test_the_trainers_rotation_keeps_the_latest_although_an_earlier_nodes_clock_was_ahead(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, "transformers", keep=1)
+    job.run(crash=5)
+    os.utime(tmp_path / "saved/checkpoint-4", (2**32, 2**32))
+    job.run()
+    assert [each.name for each in tmp_path.glob("saved/checkpoint-*")] == ["checkpoint-12"]
+
+
 def test_kills_in_the_first_save_only_warn_also_if_an_earlier_fold_has_recorded_that_step(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, counting)
     job.run(folder_of="first fold", total=1)

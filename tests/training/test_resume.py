@@ -282,3 +282,11 @@ def test_a_rotated_checkpoint_from_a_backup_counts_and_a_discarded_one_does_not(
     rotated.add(str(tmp_path), "run", [save(tmp_path, 8)])
     save(tmp_path, 10)
     assert chosen(tmp_path, record) == 8
+
+
+@pytest.mark.parametrize(("state", "is_kept"), [("", False), ('{"global_', False), ("{}", True)])
+def test_a_marked_save_is_kept_only_for_a_whole_last_file(tmp_path, state, is_kept):
+    Manifest(str(tmp_path / "checkpoint-2"), 2, "run", str(tmp_path), "1", serial=1).write_ahead(is_folder=True)
+    (tmp_path / "checkpoint-2/trainer_state.json").write_text(state)
+    choice = choose(Training("run", str(tmp_path), "1", 0), Record())
+    assert (bool(choice.skipped), bool(choice.refused)) == (is_kept, not is_kept)

@@ -295,9 +295,13 @@ class Saves:
         old = [each for each in self.checkpoints[1:] if each.serial in self._removed]
         self._removed.difference_update([each.serial for each in old])
         self.checkpoints = without(self.checkpoints, old)
+        self.note_rotation(old)
+        self._discard(old)
+
+    def note_rotation(self, old: Sequence[Manifest]) -> None:
+        """For a framework's limit, which may keep an older, best checkpoint."""
         if old and world_rank() == 0:
             rotated.add(self.training.folder, self.training.job, old)
-        self._discard(old)
 
     def _discard(self, deleted: Sequence[Manifest]) -> None:
         """Discards the cluster's records of those steps that have no other checkpoint."""
