@@ -422,6 +422,7 @@ class RaftkvCallback(TrainerCallback):
         if limit > 0 and (saves.has_diverged or saves.has_unusable or not _sorts_last(saves.checkpoints[0])):
             best = absolute(trainer.state.best_model_checkpoint or "")
             old = [each for each in saves.beyond(limit) if each.location != best]
+            saves.await_uploads(old)
             saves.note_rotation([each for each in old if not saves.is_reserve(each)])
             saves.delete(old, f"it is beyond save_total_limit={limit}")
         else:

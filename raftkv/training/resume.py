@@ -195,7 +195,9 @@ def _take_first_intact(choice: Choice, candidates: list[Manifest], lost: list[st
         if each.unfinished and (chosen is None or each.serial > chosen.serial):
             problems[each.location] = "it is marked as unfinished"
     may_arrive = [each.location for each in choice.skipped if each.location in problems]
-    if record.latest in lost and not (chosen and chosen.ended):  # at its end, the Trainer may keep only its best checkpoint
+    # The folder may have moved, and at its end the Trainer may keep only its best checkpoint.
+    is_current = chosen is not None and (bool(chosen.ended) or chosen.job_step >= max(record.steps, default=0))
+    if record.latest in lost and not is_current:
         may_arrive.append(record.latest)
     problems = dict.fromkeys(lost, "its manifest is missing or unreadable") | problems
     described = {location: f"{location}: {problem}" for location, problem in problems.items()}

@@ -66,6 +66,14 @@ def test_a_loop_resumes_from_a_whole_save_that_is_still_marked_and_removes_the_m
     assert not any(manifest.read(str(saved_step(tmp_path, step))).unfinished for step in (1, 2))
 
 
+def test_a_resume_from_a_marked_save_frees_the_space_for_the_next_one(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, loop, total=2)
+    job.run()
+    lose_final_manifest(saved_step(tmp_path, 2))
+    job.run(keep=1)
+    assert steps_in(tmp_path / "saved") == [2]
+
+
 def test_a_marked_save_stays_until_its_step_is_complete(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, loop)
     job.run(2)
@@ -221,6 +229,21 @@ def test_all_fall_back_only_if_another_node_lacks_a_file_that_it_loads(endpoints
     (saved_step(tmp_path / "node-1", 2) / hidden).unlink()
     job.program = with_own_view
     assert f"step {step} from" in job.run(2).output
+
+
+@pytest.mark.parametrize(("timeout", "kept"), [("1m", [2, 3]), ("0", [3])])
+def test_a_rotation_waits_for_uploads_that_the_saves_outrun_or_warns(endpoints, tmp_path, timeout, kept):
+    def with_slow_uploads():
+        on_own_disk()
+        loop(
+            keep=1,
+            folder_of="/proc/self/cwd/saved",
+            while_waiting=lambda: shutil.copytree("../node-1", ".", dirs_exist_ok=True),
+        )
+
+    world = Job(endpoints, tmp_path, with_slow_uploads).run(2, variables={"RAFTKV_STORAGE_TIMEOUT": timeout})
+    assert steps_in(tmp_path / "node-0/saved") == kept
+    assert ("rotated before rank 0 has seen" in world.output) == (timeout == "0")
 
 
 def test_trainers_on_node_local_disks_resume_without_a_wait(endpoints, tmp_path):

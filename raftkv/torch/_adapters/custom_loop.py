@@ -142,6 +142,8 @@ class CustomLoop:
             set_states(drawn)
         if self.sampler is not None and self.sampler.split.placeholders:
             log(self.sampler.split.describe())
+        if run.saves.is_rotation_due:  # the next save may need the space
+            self._rotate(run, together=False)
         run.section(None)
         run.begin_loop(step)
         return next((each.step for each in run.saves.checkpoints if not each.survivor), 0)

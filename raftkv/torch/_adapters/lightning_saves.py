@@ -141,12 +141,12 @@ class Recorder:
             saves.remove_orphans(posixpath.dirname(saved.location))
 
     def _remove(self, remove: Callable[[Any], None], filepath: Any) -> None:
-        location = absolute(filepath)
+        location, saves = absolute(filepath), self._run.saves
+        saves.await_uploads([each for each in saves.checkpoints if each.location == location])
         if not self._is_needed(location):
             self._remove_and_forget(remove, filepath)
             return
         self._replaced.add(location)
-        saves = self._run.saves
         if not saves.has_diverged:  # a later world does not know of the divergence until its first save
             saves.amend([each.location for each in saves.checkpoints].index(location), removal_due=True)
 

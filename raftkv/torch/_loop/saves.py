@@ -16,10 +16,10 @@ import torch.distributed as dist
 
 from raftkv.errors import RoundOverError
 from raftkv.torch._loop.agreement import any_worker, from_all_workers, sum_of_workers, world_rank
-from raftkv.torch._loop.program import Program
+from raftkv.torch._loop.program import Program, log_once
 from raftkv.torch._loop.records import ANNOUNCE_WAIT_S
 from raftkv.training import manifest, rotated, storage
-from raftkv.training.late_files import TRAINER_STATE
+from raftkv.training.late_files import STORAGE_TIMEOUT, TRAINER_STATE
 from raftkv.training.manifest import ACCEPTED, OFFERED, START, Manifest, Progress
 from raftkv.training.resume import Choice, Training, manifests_in, without
 
@@ -49,6 +49,8 @@ class Saves:
         """No checkpoint with a higher one was seen complete."""
         self._removed: set[int] = set()
         """The serial numbers of the `checkpoints` that the framework has deleted within `removing`."""
+        self.is_rotation_due = False
+        """Whether the latest checkpoint was still marked at the start, so that its world may not have rotated."""
         self.workers_may_stay = True
         self.world = program.place.token
         """For the names of checkpoints. After `claim_folder`, no other world of any cluster has this number."""
@@ -78,6 +80,7 @@ class Saves:
         self.checkpoints = choice.usable
         self.abandoned = choice.abandoned
         self.skipped = choice.skipped
+        self.is_rotation_due = any(each.serial == choice.serial for each in choice.completed)
         if self.writes:  # before any write, because they may have filled the disk
             self.delete([each for each in choice.refused if not self._has_finished_since(each)], "its save has failed")
             self._delete_superseded()
@@ -177,8 +180,21 @@ class Saves:
     @property
     def has_unusable(self) -> bool:
         """Whether a rotation by name or by time could keep an unusable checkpoint in place of the latest complete one."""
-        complete = self._last_complete
-        return any(not each.survivor for each in self.skipped) or (complete is not None and self.is_reserve(complete))
+        return any(not each.survivor for each in self.skipped) or self._last_complete is not self.checkpoints[0]
+
+    def await_uploads(self, old: Sequence[Manifest]) -> None:
+        """Comes before a rotation. If saves outran their uploads, each would be deleted before it is complete."""
+        serial = max((each.serial for each in old if not each.scattered), default=0)
+        if serial <= self._complete_serial:
+            return
+        for _ in self._program.storage_wait.attempts(lambda _: log_once("waiting for other nodes' uploads before a rotation")):
+            self._find_complete()
+            if serial <= self._complete_serial:
+                return
+        log_once(
+            "WARNING: checkpoints are rotated before rank 0 has seen all of their files, so a lost node may cost them all."
+            f" Keep more, save less often, or raise {STORAGE_TIMEOUT}"
+        )
 
     def _delete_superseded(self) -> None:
         """A damaged checkpoint is left to the limit on their number, and so is one of the Trainer, which may be its best."""
@@ -201,6 +217,7 @@ class Saves:
         """Applies `keep`. `together`: in a collective call, in which each worker deletes the parts that the first cannot see."""
         reason = f"it is beyond keep={keep}"
         old = self.beyond(keep)
+        self.await_uploads(old)
         if together and dist.is_initialized():
             mine = [self._complete_serial, self._is_replaced()] if self.writes else [0, 0]
             complete_serial, is_replaced = sum_of_workers(mine)
