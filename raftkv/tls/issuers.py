@@ -44,6 +44,12 @@ def first_to_expire(presented: Sequence[x509.Certificate], trusted: Sequence[x50
     return min((_as_issuer(each) for each in in_use if each != presented[0]), default=None)
 
 
+def unused(presented: Sequence[x509.Certificate], trusted: Sequence[x509.Certificate]) -> list[Issuer]:
+    """The presented intermediates that the chain to a trusted CA does not need."""
+    in_use = _issuers(presented, trusted) if presented and trusted else presented
+    return [_as_issuer(each) for each in presented[1:] if each not in in_use and not _is_root(each)]
+
+
 def _issuers(presented: Sequence[x509.Certificate], trusted: Sequence[x509.Certificate]) -> list[x509.Certificate]:
     """A best-first search that visits each certificate once."""
     chains = [[presented[0]]]
@@ -52,15 +58,18 @@ def _issuers(presented: Sequence[x509.Certificate], trusted: Sequence[x509.Certi
         chains.sort(key=lambda chain: min(map(_expiry, chain[1:]), default=inf))
         chain = chains.pop()
         last = chain[-1]
-        if _signers(last, [last]):
+        signers = [] if _is_root(last) else _signers(last, trusted) or _signers(last, presented)
+        if not signers and last in trusted:
             return chain[1:]
-        signers = _signers(last, trusted) or _signers(last, presented)
-        if not signers:
-            # The top of an incomplete chain may be a cross-signed copy of a root that the peers trust directly.
-            return chain[1:] if last in trusted or len(chain) <= 2 else chain[1:-1]
+        if not signers:  # the peers may trust another copy of any higher CA, or ignore a cross-signature
+            return [each for each in chain[1:2] if not _is_root(each)]
         chains += [[*chain, each] for each in signers if each not in seen]
         seen.update(signers)
     return []
+
+
+def _is_root(certificate: x509.Certificate) -> bool:
+    return bool(_signers(certificate, [certificate]))
 
 
 def _signers(certificate: x509.Certificate, candidates: Sequence[x509.Certificate]) -> list[x509.Certificate]:

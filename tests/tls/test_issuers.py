@@ -21,6 +21,8 @@ CASES = {
     "renewal not trusted yet": ([LEAF, MIDDLE, ROOT], [BEFORE_RENEWAL, issue("next", 999)], [5]),
     "cross-signed": ([LEAF, MIDDLE], [issue("root", 950, RETIRED, key=ROOT.key), RETIRED, ROOT], [800]),
     "cross-signed public root": ([LEAF, MIDDLE, issue("root", -1, RETIRED, key=ROOT.key)], [], [800]),
+    "retired root in the chain": ([LEAF, MIDDLE, issue("root", -1, RETIRED, key=ROOT.key), RETIRED], [], [800]),
+    "old copy of the root in the chain": ([issue("leaf", 365, ROOT), BEFORE_RENEWAL], [], []),
     "separate CA for clients": ([LEAF], [RETIRED, issue("clients", 7)], [7]),
     "self-signed": ([ROOT], [ROOT], []),
     "unknown": ([LEAF], [], []),

@@ -35,6 +35,8 @@ class MemberFacts:
     """Expiry of its certificate for clients, in seconds since 1970."""
     issuer: Issuer | None = None
     """The CA of that certificate that expires first, from its chain and --cacert."""
+    unused_issuers: Sequence[Issuer] = ()
+    """Those in its chain that --cacert makes unnecessary, which the member cannot know."""
     hashed: rpc.HashKVResponse | None = None
     """Checksum at a revision that all members have."""
     unread: Mapping[str, str] = field(default_factory=dict)

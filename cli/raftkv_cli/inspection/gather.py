@@ -233,10 +233,11 @@ def _with_certificate(cli: CliContext, facts: MemberFacts) -> MemberFacts:
     assert shown is not None  # a TLS server always presents one
     from cryptography import x509
 
-    from raftkv.tls.issuers import certificates_in, first_to_expire
+    from raftkv.tls.issuers import certificates_in, first_to_expire, unused
 
     presented = certificates_in("".join(each.public_bytes() for each in chain).encode())
-    facts = replace(facts, issuer=first_to_expire(presented, certificates_in(_trusted(cli))))
+    trusted = certificates_in(_trusted(cli))
+    facts = replace(facts, issuer=first_to_expire(presented, trusted), unused_issuers=unused(presented, trusted))
     return replace(facts, certificate_ends=x509.load_der_x509_certificate(shown).not_valid_after_utc.timestamp())
 
 

@@ -117,6 +117,8 @@ def _issuers(member: MemberFacts) -> dict[str, Issuer]:
     issuers = {} if member.issuer is None else {"client": member.issuer}
     for labels, end in member.metrics.each("raftkv_ca_expiry_timestamp_seconds") if member.metrics else ():
         reported = Issuer(ends=end, name=labels["issuer"])
+        if labels["use"] == "client" and reported in member.unused_issuers:
+            continue
         issuers[labels["use"]] = min(reported, issuers.get(labels["use"], reported))
     return issuers
 
