@@ -1,5 +1,6 @@
 """The times of the policy for choosing an endpoint. tests/sim/test_endpoint_choice.py runs it against members."""
 
+import asyncio
 from math import inf
 from random import Random
 
@@ -7,6 +8,8 @@ import pytest
 
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.client.transport.endpoint_policy import EndpointPolicy
+from raftkv.client.transport.reconnecting_stream import BackgroundTasks
+from raftkv.client.transport.resolver import Endpoints
 from raftkv.errors import NoLeaderError
 
 ALL = NEAR, FAR = parse_endpoints("near:1,far:1")
@@ -35,10 +38,11 @@ def test_a_call_waits_at_most_half_of_its_timeout(policy, reported, timeout, wai
 
 
 @pytest.mark.parametrize("by_quorum", [True, False])
-def test_cancelled_calls_share_their_wait_until_a_quorum_responds(policy, by_quorum):
+def test_after_a_cancelled_call_the_next_checks_the_other_members_at_once(policy, by_quorum):
     policy.election_pause_s(NoLeaderError(), now=0, deadline=5)
     policy.served(NEAR, 1, by_quorum=by_quorum)
-    assert bool(policy.election_pause_s(NoLeaderError(), now=10, deadline=15)) == by_quorum
+    assert policy.election_pause_s(NoLeaderError(), now=10, deadline=15)
+    assert policy.begin_cross_check(10) != by_quorum
 
 
 def test_failed_returns_back_off_until_one_lasts(policy):
@@ -57,8 +61,11 @@ def test_failed_returns_back_off_until_one_lasts(policy):
 @pytest.mark.parametrize(("connect_s", "expected_s"), [({FAR: 0.1, NEAR: 0.09}, 600), ({FAR: 0.1}, 15), ({}, 15)])
 def test_a_client_that_is_far_from_all_members_rarely_probes(policy, connect_s, expected_s):
     assert policy.begin_probe(FAR, ALL, 0)
-    assert not policy.choose_nearer(FAR, ALL, connect_s, 0)
-    assert next_probe_s(policy, 0) == expected_s
+    waits_s = []
+    for _ in range(8):
+        assert not policy.choose_nearer(FAR, ALL, connect_s, sum(waits_s))
+        waits_s.append(next_probe_s(policy, sum(waits_s)))
+    assert waits_s == [15] * 7 + [expected_s]
 
 
 def test_one_slow_connect_causes_only_one_probe(policy):
@@ -71,3 +78,21 @@ def test_a_call_that_was_cancelled_long_ago_does_not_shorten_the_wait_for_the_ne
     failure.election_timeouts = 0
     policy.election_pause_s(failure, now=0, deadline=5)
     assert policy.election_pause_s(failure, now=60, deadline=65)
+
+
+async def test_a_probe_resolves_only_a_name_that_has_lost_servers():
+    answers = [ALL, [FAR], ALL]
+
+    async def resolve(_name):
+        return answers.pop(0)
+
+    endpoints = Endpoints(parse_endpoints("members:1"), resolve, Random(0), BackgroundTasks(asyncio.get_running_loop()))
+    await endpoints.wait_resolved()
+    endpoints.find_returned()
+    endpoints.leave(endpoints.current)
+    await endpoints.wait_resolved()
+    assert endpoints.all == (FAR,)
+    endpoints.find_returned()
+    assert not endpoints.awaited
+    await asyncio.sleep(0)
+    assert (endpoints.all, endpoints.current) == ((NEAR, FAR), FAR)

@@ -585,6 +585,8 @@ class CallDispatcher:
     def _probe_if_due(self) -> None:
         current = self._endpoints.current
         others = self._policy.begin_probe(current, self._endpoints.all, self.loop.time())
+        if others is not None:
+            self._endpoints.find_returned()
         if others:
             self.background.start(self._probe(current, others), f"find a nearer endpoint than {current}")
 

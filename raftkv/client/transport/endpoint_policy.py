@@ -30,7 +30,7 @@ UNREPORTED_WAIT_S = 3.0
 CROSS_CHECK_S = 0.2
 """Longer than a leader transfer within a data center. A program's own timeout, as for a lock, may be far below that of its call."""
 SAME_ELECTION_S = 1.0
-"""After a longer time without a rejection, a member that reports an election may report a new one."""
+"""After a longer time without a rejection, the next one may be of a new election."""
 MIN_PAUSE_S = 0.01
 MAX_PAUSE_S = 0.25
 """Between attempts in an election. The pauses grow with its duration, because a leader transfer takes only milliseconds."""
@@ -50,6 +50,8 @@ PROBE_INTERVAL_S = 15.0
 """Also the time for which a client avoids an endpoint that it has left. Each failed return doubles that time."""
 MAX_BACKOFF = 40
 """In probe intervals: ten minutes."""
+VAIN_PROBES = 8
+"""After so many probes that find all members far, they become rare. One may be noisy, or lack a member that DNS does not list yet."""
 STABLE_S = 60.0
 """A return has failed if the client leaves again without a response at least this much later."""
 
@@ -92,22 +94,27 @@ class EndpointPolicy:
         self._leaderless_since: float | None = None
         """Shared by all calls, so that a client also leaves if its program cancels each call early."""
         self._rejected_at = -inf
-        self._has_cross_checked = False
+        self._cross_check_at = inf
+        self._vain_probes = 0
         self._probe_at = -inf
 
     # --- staying and leaving
 
     def election_pause_s(self, failure: NoLeaderError, *, now: float, deadline: float) -> float | None:
         """Returns the pause before a rejected call is repeated at the same member; None: the client leaves."""
-        if self._leaderless_since is None or (is_election(failure) and now - self._rejected_at > SAME_ELECTION_S):
+        may_be_election = failure.election_timeouts is None or is_election(failure)
+        if self._leaderless_since is None:
             self._leaderless_since = now
-            self._has_cross_checked = False
+            self._cross_check_at = now + CROSS_CHECK_S
+        elif may_be_election and now - self._rejected_at > SAME_ELECTION_S:
+            self._leaderless_since = now
+            self._cross_check_at = now  # the program may cancel each call early
         self._rejected_at = now
         since = self._leaderless_since
         leave_at = (since + deadline) / 2
         if failure.election_timeouts is None:
             leave_at = min(leave_at, since + UNREPORTED_WAIT_S)
-        elif not is_election(failure):
+        elif not may_be_election:
             return None
         if leave_at - now < MIN_PAUSE_S:
             return None
@@ -116,9 +123,9 @@ class EndpointPolicy:
 
     def begin_cross_check(self, now: float) -> bool:
         """Whether to check now if another member has a quorum, in which case there is no election. True once for each wait."""
-        if self._has_cross_checked or self._leaderless_since is None or now - self._leaderless_since < CROSS_CHECK_S:
+        if now < self._cross_check_at:
             return False
-        self._has_cross_checked = True
+        self._cross_check_at = inf
         return True
 
     def waits_at_member(self, leaderless: int, *, now: float, deadline: float) -> bool:
@@ -148,6 +155,7 @@ class EndpointPolicy:
             history.backoff = min(2 * history.backoff, MAX_BACKOFF)
         history.avoided_until = now + history.backoff * PROBE_INTERVAL_S
         self._probe_at = -inf
+        self._vain_probes = 0
 
     # --- finding a nearer member
 
@@ -155,12 +163,14 @@ class EndpointPolicy:
         """Called when a TCP connect takes longer than FAR_S."""
         self._history(endpoint).is_far = True
 
-    def begin_probe(self, current: ServerAddress, endpoints: Sequence[ServerAddress], now: float) -> list[ServerAddress]:
-        """Returns the endpoints to compare with the current one now; usually none."""
+    def begin_probe(self, current: ServerAddress, endpoints: Sequence[ServerAddress], now: float) -> list[ServerAddress] | None:
+        """Returns the endpoints to compare with the current one; None if no probe is due."""
         history = self._histories.get(current)
         if history is None or not history.is_far or now < self._probe_at:
-            return []
+            return None
         self._probe_at = now + PROBE_INTERVAL_S
+        if len(endpoints) == 1:
+            self._probed_in_vain(now)
         return [each for each in endpoints if each != current and now >= self._history(each).avoided_until]
 
     def choose_nearer(
@@ -175,8 +185,13 @@ class EndpointPolicy:
         if current not in near:
             return self._rng.sample(near, len(near))
         if all(each in connect_s for each in endpoints):  # no nearer member can come back
-            self._probe_at = now + MAX_BACKOFF * PROBE_INTERVAL_S
+            self._probed_in_vain(now)
         return []
+
+    def _probed_in_vain(self, now: float) -> None:
+        self._vain_probes += 1
+        if self._vain_probes >= VAIN_PROBES:
+            self._probe_at = now + MAX_BACKOFF * PROBE_INTERVAL_S
 
     def unconfirmed(self, endpoint: ServerAddress, now: float) -> None:
         """Called when no quorum has confirmed a nearer member. That has cost no call, so it misses only the next probe."""

@@ -58,6 +58,8 @@ class Endpoints:
         self._servers: dict[ServerAddress, Sequence[ServerAddress]] = {endpoint: [endpoint] for endpoint in given}
         """For each given endpoint, those in use."""
         self._resolving: set[ServerAddress] = set()
+        self._most_servers: dict[ServerAddress, int] = {}
+        """For each name, the highest number that it has had."""
         self._wait_until = 0.0
         self.awaited: list[asyncio.Task[None]] = []
         """The resolutions that calls still wait for, in `wait_resolved`."""
@@ -88,6 +90,19 @@ class Endpoints:
             self.current = order.pop(order.index(nearer))
             order.insert(order.index(over) + 1, self.current)
             self.all = tuple(order)
+
+    def find_returned(self) -> None:
+        """Resolves the names that have lost servers, as one that lists only ready members does in a restart. No call waits."""
+        for name, servers in self._servers.items():
+            if self._resolve is not None and len(servers) < self._most_servers.get(name, 0):
+                self._background.start(self._add_returned(self._resolve, name), f"resolve {name}")
+
+    async def _add_returned(self, resolve: Resolve, name: ServerAddress) -> None:
+        with suppress(OSError, UnicodeError, RuntimeError):
+            servers = await resolve(name)
+            if len(servers) > len(self._servers.get(name, servers)):
+                self._servers[name] = servers
+                self._update(servers)
 
     async def wait_resolved(self) -> None:
         """Returns when the names are resolved, or RESOLVE_WAIT_S after that has begun."""
@@ -123,6 +138,7 @@ class Endpoints:
     def _update(self, candidates: Sequence[ServerAddress]) -> None:
         """If the current endpoint is gone, one of `candidates` replaces it, of the address family that the system prefers."""
         self.all = with_others([server for servers in self._servers.values() for server in servers])
+        self._most_servers = {name: max(len(each), self._most_servers.get(name, 0)) for name, each in self._servers.items()}
         current = self.current
         if current not in self.all:
             preferred = address_family(candidates[0].address)
