@@ -22,8 +22,8 @@ from tests.client.growth import census
 from tests.client.growth.operations import HOLDS, TABLE, AsAsync
 
 N = 4
-RECOUNTS = 8
-"""Connections close in the background, so a count may come too early. A leak shows in all of them."""
+PATIENCE_S = 20
+"""Timers keep closed connections and ended holds for a moment, so a count may come too early. A leak shows in all recounts."""
 BOUNDED = {
     "--snapshot-count": ("rows of LOG", "*.messages.Entry", "Log._cache", "LogStore._offsets", "table files"),
     "128 responses for each of 65,536 clients": ("rows of REQUESTS", "*.request_ids._Client", "RequestTable._clients"),
@@ -33,6 +33,7 @@ BOUNDED = {
     "the history for the dashboard and the metrics": (
         "*.LoggedEvent",
         "EventLog._events",
+        "Timeline.*",
         "*samples",
         "*Sample",
         "ClusterView._activity",
@@ -125,7 +126,8 @@ async def growth(run, rows, client, member):
     before = await counts()
     await repeat()
     recounts = []
-    for _ in range(RECOUNTS):
+    deadline = asyncio.get_running_loop().time() + PATIENCE_S
+    while True:
         latest = {
             f"{side}: {name}": added
             for side, after in (await counts()).items()
@@ -134,9 +136,8 @@ async def growth(run, rows, client, member):
         }
         recounts.append(latest)
         grown = {name: added for name, added in latest.items() if all(name in each for each in recounts)}
-        if not grown:
-            break
-    return grown
+        if not grown or asyncio.get_running_loop().time() > deadline:
+            return grown
 
 
 async def report(endpoints, member, rows):
@@ -153,7 +154,7 @@ def main(names):
     logging.disable(logging.WARNING)
     # These timers keep objects for seconds, which would raise the first count and so hide a leak.
     watch_stream.LINGER_S = 0
-    work.Work.report_if_open = lambda *_: None
+    work.Work.report_if_open = work.Work.give_up_after = lambda *_: None
     rows = [row for row in TABLE if row.__name__ in names or not names]
     with tempfile.TemporaryDirectory() as folder:
         member = f"{folder}/census"
