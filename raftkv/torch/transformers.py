@@ -421,9 +421,9 @@ class RaftkvCallback(TrainerCallback):
             return
         if limit > 0 and (saves.has_diverged or saves.has_unusable or not _sorts_last(saves.checkpoints[0])):
             best = absolute(trainer.state.best_model_checkpoint or "")
-            old = [each for each in saves.beyond(limit) if each.location != best]
-            saves.await_uploads(old)
-            saves.note_rotation([each for each in old if not saves.is_reserve(each)])
+            counts_best = not saves.has_diverged and any(each.location == best for each in saves.beyond(limit))
+            old = [each for each in saves.beyond(max(1, limit - counts_best)) if each.location != best]
+            saves.note_rotation(old)
             saves.delete(old, f"it is beyond save_total_limit={limit}")
         else:
             with saves.removing() if limit > 0 else nullcontext():

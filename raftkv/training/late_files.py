@@ -18,6 +18,8 @@ from raftkv.training import storage
 STORAGE_TIMEOUT = "RAFTKV_STORAGE_TIMEOUT"
 DEFAULT_TIMEOUT = "10s"
 """Twice rclone's default delay before an upload."""
+UPLOAD_TIMEOUTS = 6
+"""Keeping a save for its upload costs only space, so that lasts this many timeouts."""
 POLL_S = 0.25
 METADATA = ".metadata"
 """torch.distributed.checkpoint writes it last."""
@@ -48,9 +50,14 @@ class Wait:
         seconds = duration_s(text, bare="s")
         if seconds is None:
             raise ConfigError(f"{STORAGE_TIMEOUT}={text}: write seconds, such as 30, or a time with a unit, such as 5m")
-        self._timeout_s = seconds
+        self._configured_s = self._timeout_s = seconds
         self._clock = clock or SystemClock()
         self._sleep = sleep
+
+    def start_timer(self) -> Callable[[], bool]:
+        """For an upload that nothing waits for. The result returns whether it is overdue."""
+        deadline = self._clock.now() + UPLOAD_TIMEOUTS * self._configured_s
+        return lambda: self._clock.now() >= deadline
 
     def attempts(self, on_wait: Callable[[float], None] = lambda _: None) -> Iterator[None]:
         """Yields at once, and again after each pause. `on_wait` gets the timeout before the first pause."""

@@ -70,8 +70,24 @@ def test_a_resume_from_a_marked_save_frees_the_space_for_the_next_one(endpoints,
     job = Job(endpoints, tmp_path, loop, total=2)
     job.run()
     lose_final_manifest(saved_step(tmp_path, 2))
-    job.run(keep=1)
-    assert steps_in(tmp_path / "saved") == [2]
+    job.program = counting
+    job.run(total=3, killed_in_save=3, fails=True)
+    assert steps_in(tmp_path / "saved") == [2, 3]
+
+
+def test_that_rotation_keeps_the_checkpoint_from_before_a_divergence(endpoints, tmp_path):
+    def diverging(total):
+        dist.init_process_group("gloo")
+        model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(1, 1))
+        state = checkpoint.state_of(model, torch.optim.SGD(model.parameters(), 0.1))
+        for step in checkpoint.steps(state, "saved", total=total, every=1, keep=1):
+            model.module.weight.data += step * dist.get_rank()
+
+    job = Job(endpoints, tmp_path, diverging)
+    job.run(2, total=2)
+    lose_final_manifest(saved_step(tmp_path, 2))
+    assert "replicas have diverged" in job.run(2, total=3).output
+    assert 1 in steps_in(tmp_path / "saved")
 
 
 def test_a_marked_save_stays_until_its_step_is_complete(endpoints, tmp_path):
@@ -231,18 +247,14 @@ def test_all_fall_back_only_if_another_node_lacks_a_file_that_it_loads(endpoints
     assert f"step {step} from" in job.run(2).output
 
 
-@pytest.mark.parametrize(("timeout", "kept"), [("1m", [2, 3]), ("0", [3])])
-def test_a_rotation_waits_for_uploads_that_the_saves_outrun_or_warns(endpoints, tmp_path, timeout, kept):
+@pytest.mark.parametrize(("timeout", "kept"), [("1h", [1, 3]), ("0", [3])])
+def test_a_rotation_spares_one_save_for_its_upload_or_warns(endpoints, tmp_path, timeout, kept):
     def with_slow_uploads():
         on_own_disk()
-        loop(
-            keep=1,
-            folder_of="/proc/self/cwd/saved",
-            while_waiting=lambda: shutil.copytree("../node-1", ".", dirs_exist_ok=True),
-        )
+        loop(keep=1, folder_of="/proc/self/cwd/saved")
 
     world = Job(endpoints, tmp_path, with_slow_uploads).run(2, variables={"RAFTKV_STORAGE_TIMEOUT": timeout})
-    assert steps_in(tmp_path / "node-0/saved") == kept
+    assert steps_in(tmp_path / "node-0/saved") == steps_in(tmp_path / "node-1/saved") == kept
     assert ("rotated before rank 0 has seen" in world.output) == (timeout == "0")
 
 

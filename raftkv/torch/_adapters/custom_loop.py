@@ -142,8 +142,6 @@ class CustomLoop:
             set_states(drawn)
         if self.sampler is not None and self.sampler.split.placeholders:
             log(self.sampler.split.describe())
-        if run.saves.is_rotation_due:  # the next save may need the space
-            self._rotate(run, together=False)
         run.section(None)
         run.begin_loop(step)
         return next((each.step for each in run.saves.checkpoints if not each.survivor), 0)
@@ -215,6 +213,9 @@ class CustomLoop:
             values = self._verified.prepare_save(location, {})
         run.saves.has_diverged = self._verified.has_diverged
         self.survivors.check_replicas(run, location)
+        if run.saves.is_rotation_due:  # this save may need the space, and only now is a divergence known
+            run.saves.is_rotation_due = False
+            self._rotate(run, together=False)
         saved = self._verified.with_parts(replace(saved, diverged=run.saves.has_diverged))
         if self._async is not None:
             written = write_async(values, location, group_for_saves())

@@ -142,7 +142,6 @@ class Recorder:
 
     def _remove(self, remove: Callable[[Any], None], filepath: Any) -> None:
         location, saves = absolute(filepath), self._run.saves
-        saves.await_uploads([each for each in saves.checkpoints if each.location == location])
         if not self._is_needed(location):
             self._remove_and_forget(remove, filepath)
             return

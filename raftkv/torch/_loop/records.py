@@ -15,7 +15,7 @@ from raftkv.torch._loop.digests import way_out
 from raftkv.torch._loop.program import log, log_once, this_program
 from raftkv.training import storage
 from raftkv.training.fence import has_claims
-from raftkv.training.late_files import has_files
+from raftkv.training.late_files import has_files, rank_file
 from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress
 from raftkv.training.resume import RESUME_FROM, Choice, Record, Training, choose, choose_from_other_job, warning_about
 
@@ -147,7 +147,13 @@ def await_files(choice: Choice, training: Training, *, may_vote: bool = True) ->
     def on_wait(seconds: float) -> None:
         log(f"rank {world_rank()} is waiting up to {seconds:g} s for the files of {chosen.location}", on_any_worker=True)
 
-    has_arrived = any(is_visible(chosen) for _ in this_program().storage_wait.attempts(on_wait))
+    generators = chosen.files.keys() & {
+        rank_file(world_rank()),
+        f"rng_state_{world_rank()}.pth",
+    }  # worth a wait, but no fallback
+    awaited = [*chosen.needed_files(), *generators] if training.is_shared else []
+    attempts = this_program().storage_wait.attempts(on_wait)
+    has_arrived = any(has_files(chosen.location, awaited) for _ in attempts) or is_visible(chosen)
     if not may_vote or not any_worker(not has_arrived)[0]:
         return
     for index, older in enumerate(choice.usable[1:], 1):

@@ -2,11 +2,14 @@
 
 A checkpoint is *complete* once the worker that writes its manifest has seen all files that a load needs. The latest complete one is
 never deleted, and a save that the resume has skipped stays until one of its step or a later step is complete.
+
+If saves outran their uploads, a rotation would delete each before it is complete. So one incomplete save at a time is *awaited*: it
+stays until it is complete or overdue.
 """
 
 import posixpath
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from itertools import takewhile
@@ -47,6 +50,8 @@ class Saves:
         """As in `Choice`, until they are superseded."""
         self._complete_serial = 0
         """No checkpoint with a higher one was seen complete."""
+        self._awaited_serial = self._overdue_serial = -1
+        self._is_overdue: Callable[[], bool] = lambda: False
         self._removed: set[int] = set()
         """The serial numbers of the `checkpoints` that the framework has deleted within `removing`."""
         self.is_rotation_due = False
@@ -160,6 +165,7 @@ class Saves:
         self.skipped = without(self.skipped, [saved])
         self.forget_removed()
         self._find_complete()
+        self._choose_awaited(saved)
         self._delete_superseded()
         self.delete_replaced()
 
@@ -169,32 +175,26 @@ class Saves:
                 self._complete_serial = each.serial
                 return
 
+    def _choose_awaited(self, latest: Manifest) -> None:
+        if self._awaited_serial > self._complete_serial:
+            if not self._is_overdue():
+                return
+            self._overdue_serial = self._awaited_serial
+        self._awaited_serial = -1 if latest.scattered else latest.serial
+        self._is_overdue = self._program.storage_wait.start_timer()
+
     @property
     def _last_complete(self) -> Manifest | None:
         return next((each for each in self.checkpoints if each.serial <= self._complete_serial), None)
 
     def is_reserve(self, saved: Manifest) -> bool:
-        """Whether it is the latest complete checkpoint, and later ones still lack files."""
-        return saved is self._last_complete and saved is not self.checkpoints[0]
+        """Whether it is the latest complete checkpoint or the awaited one, and later ones still lack files."""
+        return (saved is self._last_complete or saved.serial == self._awaited_serial) and saved is not self.checkpoints[0]
 
     @property
     def has_unusable(self) -> bool:
         """Whether a rotation by name or by time could keep an unusable checkpoint in place of the latest complete one."""
         return any(not each.survivor for each in self.skipped) or self._last_complete is not self.checkpoints[0]
-
-    def await_uploads(self, old: Sequence[Manifest]) -> None:
-        """Comes before a rotation. If saves outran their uploads, each would be deleted before it is complete."""
-        serial = max((each.serial for each in old if not each.scattered), default=0)
-        if serial <= self._complete_serial:
-            return
-        for _ in self._program.storage_wait.attempts(lambda _: log_once("waiting for other nodes' uploads before a rotation")):
-            self._find_complete()
-            if serial <= self._complete_serial:
-                return
-        log_once(
-            "WARNING: checkpoints are rotated before rank 0 has seen all of their files, so a lost node may cost them all."
-            f" Keep more, save less often, or raise {STORAGE_TIMEOUT}"
-        )
 
     def _delete_superseded(self) -> None:
         """A damaged checkpoint is left to the limit on their number, and so is one of the Trainer, which may be its best."""
@@ -217,14 +217,15 @@ class Saves:
         """Applies `keep`. `together`: in a collective call, in which each worker deletes the parts that the first cannot see."""
         reason = f"it is beyond keep={keep}"
         old = self.beyond(keep)
-        self.await_uploads(old)
         if together and dist.is_initialized():
-            mine = [self._complete_serial, self._is_replaced()] if self.writes else [0, 0]
-            complete_serial, is_replaced = sum_of_workers(mine)
+            mine = [self._complete_serial, self._awaited_serial, self._is_replaced()] if self.writes else [0, 0, 0]
+            complete_serial, self._awaited_serial, is_replaced = sum_of_workers(mine)
             if not (self.writes or is_replaced):
                 for each in old:
-                    if each.serial > complete_serial and self._may_delete(each):
+                    if complete_serial < each.serial != self._awaited_serial and self._may_delete(each):
                         manifest.remove(each.location, reason)
+        if any(each.is_copy for each in self.checkpoints):
+            self.note_rotation(old)
         self.delete(old, reason)
 
     def is_protected(self, saved: Manifest) -> bool:
@@ -288,13 +289,17 @@ class Saves:
 
     def delete(self, old: Sequence[Manifest], reason: str) -> None:
         """Forgets checkpoints, and deletes those that this job has written, unless a later world uses the folder."""
-        complete = self._last_complete
-        old = [each for each in old if each is not complete]
+        old = [each for each in old if not self.is_reserve(each)]
         self.checkpoints = without(self.checkpoints, old)
         self.skipped = without(self.skipped, old)
         own = [each for each in old if self.writes and each.job == self.training.job and self._may_delete(each)]
         if not own or self._is_replaced():
             return
+        if any(self._complete_serial < each.serial <= self._overdue_serial for each in own):
+            log_once(
+                "WARNING: checkpoints are rotated before rank 0 has seen all of their files, so a lost node may cost them all."
+                f" Keep more, save less often, or raise {STORAGE_TIMEOUT}"
+            )
         for each in own:
             manifest.remove(each.location, reason)
         self._discard(own)
@@ -316,7 +321,8 @@ class Saves:
         self._discard(old)
 
     def note_rotation(self, old: Sequence[Manifest]) -> None:
-        """For a framework's limit, which may keep an older, best checkpoint."""
+        """For a rotation that may keep an older step, such as the best one or a copy."""
+        old = [each for each in old if not self.is_reserve(each)]
         if old and world_rank() == 0:
             rotated.add(self.training.folder, self.training.job, old)
 
