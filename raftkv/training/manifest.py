@@ -158,6 +158,8 @@ class Manifest:
     """Whether the workers have saved to different paths, which are not known to be one folder."""
     follows_save: bool = False
     """Whether an earlier save of the training is known to have finished."""
+    rotation_due: bool = False
+    """Whether a later world has removed its mark, so that its own world may not have rotated."""
 
     def write(self) -> None:
         """Writes the manifest atomically."""
@@ -213,7 +215,7 @@ class Manifest:
         if not self.unfinished or self.survivor or self.is_marked_copy or not self.progress.workers:
             return self
         names = [METADATA, DIGESTS, *map(rank_file, range(self.progress.workers))]
-        whole = replace(self, unfinished=False, late_files=names)
+        whole = replace(self, unfinished=False, late_files=names, rotation_due=True)
         return self if whole.lack(names) or whole.damage() else whole
 
     def with_files(self) -> "Manifest":

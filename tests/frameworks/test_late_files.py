@@ -70,6 +70,7 @@ def test_a_resume_from_a_marked_save_frees_the_space_for_the_next_one(endpoints,
     job = Job(endpoints, tmp_path, loop, total=2)
     job.run()
     lose_final_manifest(saved_step(tmp_path, 2))
+    job.run()  # removes the mark, and ends before a save
     job.program = counting
     job.run(total=3, killed_in_save=3, fails=True)
     assert steps_in(tmp_path / "saved") == [2, 3]
@@ -88,6 +89,17 @@ def test_that_rotation_keeps_the_checkpoint_from_before_a_divergence(endpoints, 
     lose_final_manifest(saved_step(tmp_path, 2))
     assert "replicas have diverged" in job.run(2, total=3).output
     assert 1 in steps_in(tmp_path / "saved")
+
+
+def test_a_second_call_goes_on_beside_an_unreadable_manifest(endpoints, tmp_path):
+    def in_phases():
+        state = {"a": torch.zeros(1)}
+        for total in (1, 2):
+            for step in checkpoint.steps(state, "saved", total=total, every=1):
+                note("step", step)
+            Path("saved/stale", manifest.NAME).mkdir(parents=True, exist_ok=True)
+
+    assert Job(endpoints, tmp_path, in_phases).run().of("step") == [0, 1]
 
 
 def test_a_marked_save_stays_until_its_step_is_complete(endpoints, tmp_path):

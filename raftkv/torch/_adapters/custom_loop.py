@@ -213,9 +213,8 @@ class CustomLoop:
             values = self._verified.prepare_save(location, {})
         run.saves.has_diverged = self._verified.has_diverged
         self.survivors.check_replicas(run, location)
-        if run.saves.is_rotation_due:  # this save may need the space, and only now is a divergence known
-            run.saves.is_rotation_due = False
-            self._rotate(run, together=False)
+        if run.saves.checkpoints and run.saves.checkpoints[0].rotation_due:
+            self._rotate(run, together=False)  # this save may need the space, and only now is a divergence known
         saved = self._verified.with_parts(replace(saved, diverged=run.saves.has_diverged))
         if self._async is not None:
             written = write_async(values, location, group_for_saves())

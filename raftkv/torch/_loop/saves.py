@@ -54,8 +54,6 @@ class Saves:
         self._is_overdue: Callable[[], bool] = lambda: False
         self._removed: set[int] = set()
         """The serial numbers of the `checkpoints` that the framework has deleted within `removing`."""
-        self.is_rotation_due = False
-        """Whether the latest checkpoint was still marked at the start, so that its world may not have rotated."""
         self.workers_may_stay = True
         self.world = program.place.token
         """For the names of checkpoints. After `claim_folder`, no other world of any cluster has this number."""
@@ -85,7 +83,6 @@ class Saves:
         self.checkpoints = choice.usable
         self.abandoned = choice.abandoned
         self.skipped = choice.skipped
-        self.is_rotation_due = any(each.serial == choice.serial for each in choice.completed)
         if self.writes:  # before any write, because they may have filled the disk
             self.delete([each for each in choice.refused if not self._has_finished_since(each)], "its save has failed")
             self._delete_superseded()
@@ -136,7 +133,10 @@ class Saves:
     def unfinished(self) -> list[Manifest]:
         """This training's saves that have failed or are in progress. Not collective."""
         own = self.training.job, self.training.name
-        found = [each for each in manifests_in(self.training.folder) if each.is_in(self.training.folder)]
+        try:
+            found = [each for each in manifests_in(self.training.folder) if each.is_in(self.training.folder)]
+        except OSError:  # a mount may still list what another node has deleted; the next world cleans up
+            return []
         return [each for each in found if each.unfinished and (each.job, each.training) == own]
 
     def claim_folder(self) -> None:
