@@ -3,6 +3,9 @@
 A thread cannot be cancelled from outside, so a `with` block continues after a lock was lost. Code that must stop then calls
 `held.check()`, polls `held.lost`, or registers a callback with `held.lost.add_callback`. At the end of the block a LostError is
 raised, unless another exception is already propagating. Fencing (`held.txn`, `held.guard`) works in any case.
+
+A signal handler may raise when a function starts, a loop repeats or a C function returns. So no call may come between an acquisition
+and the `try` that undoes it, or before the `try` of `__exit__`.
 """
 
 import threading
@@ -13,11 +16,11 @@ from typing import Any, Generic, Self, TypeVar
 from raftkv.client import threads
 from raftkv.client.blocking_methods import BlockingTwin, Inner, blocking, closing, direct, on_loop
 from raftkv.client.exit_handlers import HELD_LEASES
-from raftkv.client.loop_thread import ThreadedCallback, Undo, close_on_loop, run_on_loop
+from raftkv.client.loop_thread import ThreadedCallback, Undo, close_on_loop, run_on_loop, start_on_loop
 from raftkv.errors import LostError
 from raftkv.recipes import _compat
 from raftkv.recipes.acquisition import Acquirable
-from raftkv.recipes.caller import current_owner
+from raftkv.recipes.caller import ANY_THREAD, current_owner
 from raftkv.recipes.held import Held, Token
 from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.signal import Signal
@@ -27,6 +30,26 @@ from raftkv.recipes.work import Block
 Result = TypeVar("Result")
 AnyHeld = TypeVar("AnyHeld", bound=Held)
 Twin = TypeVar("Twin", bound="BlockingHeld")
+
+
+def thread_block() -> Block:
+    """A main block of the calling thread that has not begun yet."""
+    return Block(None, threading.get_ident(), main=True)
+
+
+def abandon(held: Held, block: Block | None = None) -> None:
+    """Ends a block whose start or end has failed at any point, and releases in the background. Idempotent.
+
+    The key stays for all other work of the hold, also that of the calling thread.
+    """
+
+    async def release() -> None:
+        if not held._over.done():
+            await held._release_after_work()
+
+    if block is not None and block in held._work:
+        held._work.remove(block)
+    start_on_loop(release)
 
 
 class BlockingRecipe(BlockingTwin[Inner]):
@@ -99,18 +122,46 @@ class BlockingHeld(BlockingRecipe[Held]):
         self._blocks: OpenBlocks[Block] = OpenBlocks()
 
     def __enter__(self) -> Self:
-        self._blocks.enter(threading.get_ident(), self._begin_block())
+        block = None
+        try:
+            block = thread_block()
+            self._begin_block(block)
+            self._blocks.enter(threading.get_ident(), block)
+        except BaseException:
+            self._abandon(block)
+            raise
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        if self._blocks:
-            self._end_block(self._blocks.leave(threading.get_ident()), kind, self._inner._release_after_work)
-        else:  # `ExitStack.push` and destructors leave without having entered
-            self._release_after_work()
+        block = None
+        entered = True
+        try:
+            entered = bool(self._blocks)
+            if entered:
+                block = self._blocks.find(threading.get_ident())
+                self._blocks.discard(block)
+                self._end_block(block, kind, self._inner._release_after_work)
+            else:  # `ExitStack.push` and destructors leave without having entered
+                self._release_after_work()
+        except BaseException:
+            if block is None and entered and self._blocks:
+                block = self._blocks.find(threading.get_ident())
+            self._abandon(block)
+            raise
 
-    def _begin_block(self) -> Block:
+    def _abandon(self, block: Block | None) -> None:
+        """As `abandon`, but leaves the release to another open `with` block of this hold, if there is one."""
+        work = self._inner._work
+        if block is not None:
+            self._blocks.discard(block)
+            if block in work:
+                work.remove(block)
+        if not any(each.main and each.thread != ANY_THREAD for each in work):
+            abandon(self._inner)
+
+    def _begin_block(self, block: Block) -> None:
         """Raises LostError if the hold has ended. Otherwise a release by another thread waits for `_end_block`."""
-        block = self._inner._work.enter(None, threading.get_ident())
+        self._inner._work.add(block)
         if self.ended.is_set():
             try:
                 self.check()
@@ -118,14 +169,13 @@ class BlockingHeld(BlockingRecipe[Held]):
                 self._inner._work.remove(block)
                 self.release()
                 raise
-        return block
 
     def _end_block(self, block: Block, kind: type[BaseException] | None, release: Callable[[], Awaitable[object]]) -> None:
         """Ends the block, and the hold by `release`. It waits only once, so that no wait follows an interruption.
 
         Raises LostError if the hold was lost during a block that ends normally.
         """
-        was_lost = False
+        was_lost = self._remove_block(block)
 
         async def leave() -> None:
             try:
@@ -134,10 +184,7 @@ class BlockingHeld(BlockingRecipe[Held]):
             finally:
                 await release()
 
-        try:
-            was_lost = self._remove_block(block)
-        finally:
-            close_on_loop(leave())
+        close_on_loop(leave())
 
     def _remove_block(self, block: Block) -> bool:
         """Returns whether the hold was lost. A withdrawn hand-over is no loss."""
@@ -207,9 +254,13 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
         self._attempts.begin()
         try:
             held = self._run(self._inner.acquire(blocking, timeout, owner=current_owner()), Held.release)
-            return self._twin(held)
-        finally:
             self._attempts.record(held)
+            return self._twin(held)
+        except BaseException:
+            if held is not None:
+                abandon(held)
+            self._attempts.record(None)
+            raise
 
     def release(self) -> bool:
         """Releases what this thread has acquired through this object, or else what another has. Returns whether it has ended a hold.
@@ -226,10 +277,26 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
     cancel = direct(Acquirable.cancel)
 
     def __enter__(self) -> Twin:
+        block = thread_block()
         held = self.acquire()
-        self._blocks.enter(threading.get_ident(), (held, held._begin_block()))
+        try:
+            held._begin_block(block)
+            self._blocks.enter(threading.get_ident(), (held, block))
+        except BaseException:
+            self._blocks.discard((held, block))
+            abandon(held._inner, block)
+            raise
         return held
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        held, block = self._blocks.leave(threading.get_ident())
-        held._end_block(block, kind, held._inner._release_after_work)
+        entry = None
+        try:
+            entry = self._blocks.find(threading.get_ident())
+            self._blocks.discard(entry)
+            held, block = entry
+            held._end_block(block, kind, held._inner._release_after_work)
+        except BaseException:
+            held, block = entry or self._blocks.find(threading.get_ident())
+            self._blocks.discard((held, block))
+            abandon(held._inner, block)
+            raise

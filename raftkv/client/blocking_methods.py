@@ -17,7 +17,7 @@ from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 from raftkv.client import forked
-from raftkv.client.loop_thread import close_on_loop, run_on_loop
+from raftkv.client.loop_thread import close_on_loop, run_on_loop, start_on_loop
 from raftkv.errors import InheritedError
 
 P = ParamSpec("P")
@@ -31,6 +31,9 @@ Inner = TypeVar("Inner")
 class BlockingTwin(Generic[Inner]):
     """The blocking version of an asyncio object: wraps it, and runs its coroutines on the client's thread."""
 
+    _closing = False
+    """Whether a `closing` method has reached the client's thread. `__exit__` resets it."""
+
     def __init__(self, inner: Inner) -> None:
         self._inner = inner
 
@@ -40,6 +43,16 @@ class BlockingTwin(Generic[Inner]):
 
     def _run(self, work: Coroutine[Any, Any, R]) -> R:
         return run_on_loop(work)
+
+    def _ensure_closing(self, close: Callable[[Any], Coroutine[Any, Any, None] | None]) -> None:
+        """Closes the inner object after an interrupted `__exit__`, but not twice, which could cancel its clean-up."""
+
+        async def work() -> None:
+            closed = None if self._closing else close(self._inner)
+            if closed is not None:
+                await closed
+
+        start_on_loop(work)
 
 
 class BlockingBlock(BlockingTwin[Inner], ABC):
@@ -58,7 +71,12 @@ class BlockingBlock(BlockingTwin[Inner], ABC):
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self.close()
+        self._closing = False
+        try:
+            self.close()
+        except BaseException:
+            self._ensure_closing(lambda inner: inner.close())
+            raise
 
 
 def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]) -> Callable[Concatenate[Any, P], R]:
@@ -86,6 +104,7 @@ def closing(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, None] | No
 
     def call(twin: Any, /, *args: P.args, **options: P.kwargs) -> None:
         async def work() -> None:
+            twin._closing = True
             closed = _bound(method, twin)(*args, **options)
             if closed is not None:
                 await closed

@@ -13,10 +13,10 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 from raftkv.client import forked
 from raftkv.client.blocking_holds import BlockingAcquirable as BlockingAcquirable  # noqa: PLC0414
 from raftkv.client.blocking_holds import BlockingHeld as BlockingHeld  # noqa: PLC0414
-from raftkv.client.blocking_holds import BlockingRecipe
+from raftkv.client.blocking_holds import BlockingRecipe, abandon, thread_block
 from raftkv.client.blocking_holds import BlockingSignal as BlockingSignal  # noqa: PLC0414
 from raftkv.client.blocking_methods import BlockingBlock, blocking, closing, direct, shielded, wrapping
-from raftkv.client.loop_thread import close_on_loop, report_errors
+from raftkv.client.loop_thread import close_on_loop, report_errors, start_on_loop
 from raftkv.errors import InheritedError, LostError
 from raftkv.recipes.acquisition import Acquirable
 from raftkv.recipes.arguments import check_function, check_not_generator, finished, optional_seconds
@@ -180,12 +180,39 @@ class BlockingDoubleBarrier(BlockingRecipe[DoubleBarrier]):
     cancel = direct(DoubleBarrier.cancel)
 
     def __enter__(self) -> BlockingHeld:
-        held = BlockingHeld(self._run(self._inner.enter(), Held.release))
-        self._blocks.enter(threading.get_ident(), (held, held._begin_block()))
+        block = thread_block()
+        held = self._acquire()
+        try:
+            held._begin_block(block)
+            self._blocks.enter(threading.get_ident(), (held, block))
+        except BaseException:
+            self._blocks.discard((held, block))
+            abandon(held._inner, block)
+            raise
         return held
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        held, block = self._blocks.leave(threading.get_ident())
+        entry = None
+        try:
+            entry = self._blocks.find(threading.get_ident())
+            self._blocks.discard(entry)
+            held, block = entry
+            self._leave(held, block, kind)
+        except BaseException:
+            held, block = entry or self._blocks.find(threading.get_ident())
+            self._blocks.discard((held, block))
+            abandon(held._inner, block)
+            raise
+
+    def _acquire(self) -> BlockingHeld:
+        held = self._run(self._inner.enter(), Held.release)
+        try:
+            return BlockingHeld(held)
+        except BaseException:
+            abandon(held)
+            raise
+
+    def _leave(self, held: BlockingHeld, block: Block, kind: type[BaseException] | None) -> None:
         try:
             held._end_block(block, kind, partial(self._inner._release, held._inner))
         except LostError:
@@ -212,7 +239,12 @@ class BlockingQueue(BlockingRecipe[Queue]):
 
     def claim(self, timeout: float | None = None) -> BlockingJob:
         """As `take`, without a block: end the claim with `done`, `failed` or `release` of the result."""
-        return BlockingJob(self._run(self._inner.claim(timeout), Job._take_back))
+        claim = self._run(self._inner.claim(timeout), Job._take_back)
+        try:
+            return BlockingJob(claim)
+        except BaseException:
+            start_on_loop(claim._take_back)
+            raise
 
     @contextmanager
     def take(self, timeout: float | None = None) -> Iterator[BlockingJob]:
@@ -231,17 +263,22 @@ class BlockingQueue(BlockingRecipe[Queue]):
             finally:
                 await claim.release()
 
+        block = thread_block()
         claim = self._run(self._inner.claim(timeout), Job._take_back)
-        job = BlockingJob(claim)
-        block = job._begin_block()
         try:
-            yield job
-        except BaseException as error:
-            claim._keep_for_work()
-            job._end_block(block, type(error), claim.failed if isinstance(error, Exception) else claim.release)
+            job = BlockingJob(claim)
+            job._begin_block(block)
+            try:
+                yield job
+            except BaseException as error:
+                claim._keep_for_work()
+                job._end_block(block, type(error), claim.failed if isinstance(error, Exception) else claim.release)
+                raise
+            had_ended = claim.ended.is_set()  # `_end_block` reports an earlier loss
+            job._end_block(block, None, finish)
+        except BaseException:
+            abandon(claim, block)
             raise
-        had_ended = claim.ended.is_set()  # `_end_block` reports an earlier loss
-        job._end_block(block, None, finish)
 
     dead_letters = blocking(Queue.dead_letters)
     requeue = blocking(Queue.requeue)
@@ -257,7 +294,10 @@ class BlockingCounter(BlockingRecipe[Counter]):
 class BlockingRegistration(BlockingRecipe[Registration]):
     """As `Registration`, for `with`."""
 
-    start = blocking(Registration.start)
+    def start(self) -> None:
+        """Starts to register and returns at once, also while the cluster is unreachable. Raises RuntimeError if it is running."""
+        self._run(self._inner.start(), lambda _: self._inner.stop())
+
     stop = closing(Registration.stop)
     update = blocking(Registration.update)
 
@@ -272,7 +312,12 @@ class BlockingRegistration(BlockingRecipe[Registration]):
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self.stop()
+        self._closing = False
+        try:
+            self.stop()
+        except BaseException:
+            self._ensure_closing(Registration.stop)
+            raise
 
 
 class BlockingPartyObserver(BlockingBlock[PartyObserver]):

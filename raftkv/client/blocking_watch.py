@@ -9,7 +9,7 @@ from raftkv.client.blocking_methods import BlockingBlock, blocking, closing, dir
 from raftkv.client.blocking_recipes import BlockingStream
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.client.lease import HeldLease, Observer
-from raftkv.client.loop_thread import ThreadedCallback, close_on_loop
+from raftkv.client.loop_thread import ThreadedCallback, close_on_loop, run_on_loop
 from raftkv.client.transport.subscription import WatchBatch
 from raftkv.client.watch import Watch
 from raftkv.errors import LeaseLostError
@@ -85,7 +85,9 @@ class BlockingLease(BlockingBlock[HeldLease]):
     def __repr__(self) -> str:
         return repr(self._inner).replace("<Held", "<Blocking", 1)
 
-    open = blocking(HeldLease.open)
+    def open(self) -> None:
+        """Grants the lease, or renews the adopted one, and starts to keep it alive. Raises LeaseLostError, RequestError."""
+        run_on_loop(self._inner.open(), lambda _: self._inner.close())
 
     def close(self, *, timeout: float | None = None) -> None:
         """Stops the renewals and revokes the lease, which deletes its keys. Leaving the `with` block does the same.

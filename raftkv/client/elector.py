@@ -17,7 +17,7 @@ from raftkv.client import forked, threads
 from raftkv.client.blocking_methods import BlockingTwin
 from raftkv.client.blocking_recipes import BlockingLeadership, off_loop
 from raftkv.client.exit_handlers import HELD_LEASES
-from raftkv.client.loop_thread import ThreadedCallback, close_on_loop, process_ends
+from raftkv.client.loop_thread import ThreadedCallback, close_on_loop, process_ends, run_on_loop
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import ClientClosedError, LostError, RaftKVError, RequestError
 from raftkv.recipes import _compat, arguments
@@ -375,7 +375,7 @@ class BlockingElector(BlockingTwin[Elector]):
     def start(self) -> None:
         """Starts to campaign and returns at once, also while the cluster is unreachable. Raises RuntimeError if it is running."""
         HELD_LEASES.handle_signals()
-        self._run(self._inner.start())
+        run_on_loop(self._inner.start(), lambda _: self._inner.stop())
 
     def stop(self, timeout: float | None = None) -> None:
         """Withdraws the candidate. A leader waits for its work, and then lets the next one lead. Idempotent.
@@ -394,7 +394,12 @@ class BlockingElector(BlockingTwin[Elector]):
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self.stop()
+        try:
+            self.stop()
+        except BaseException:
+            self._inner._pollers.remove_caller()
+            self._ensure_closing(lambda inner: None if inner._stopping else inner.stop())
+            raise
 
     async def _on_thread(self, callback: Callable[..., object] | None, *args: object) -> None:
         """Runs a callback after the earlier ones have returned, and raises its exception."""

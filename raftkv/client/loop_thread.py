@@ -86,13 +86,17 @@ class LoopThread:
             if not tasks:  # a signal came before `start` was scheduled
                 context.run(start)
             self._keep(tasks[0])
-            tasks[0].add_done_callback(lambda task: task.cancelled() or task.exception())  # no caller is left for an error
+            tasks[0].add_done_callback(_ignore_error)
 
         context = copy_context()
         context.run(CALLING_THREAD.set, ANY_THREAD if threads.in_hub() else threading.get_ident())
         try:
             self._loop.call_soon_threadsafe(start, context=context)
-            done.wait()
+            try:
+                done.wait()
+            finally:
+                if HELD_LEASES.signals_due:  # only the main thread can, not the loop's
+                    HELD_LEASES.handle_signals()
             if tasks[0].cancelled():
                 raise CancelledError  # noqa: TRY301   # asyncio's own error would cancel a task of the caller
             return tasks[0].result()
@@ -101,9 +105,18 @@ class LoopThread:
                 self._loop.call_soon_threadsafe(detach if shield else abandon)
             _end_daemon_thread()
             raise
-        finally:
-            if HELD_LEASES.signals_due:  # only the main thread can, not the loop's
-                HELD_LEASES.handle_signals()
+
+    def start(self, work: Callable[[], Coroutine[Any, Any, object]]) -> None:
+        """Starts `work` after the caller's earlier calls have started, and on behalf of no thread. Does not wait."""
+
+        def start() -> None:
+            CALLING_THREAD.set(None)
+            task = self._loop.create_task(work())
+            self._keep(task)
+            task.add_done_callback(_ignore_error)
+
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(start)
 
     def _cancel(self, task: asyncio.Task[Result], undo: Undo[Result] | None) -> None:
         if not task.cancel() and not task.cancelled() and task.exception() is None and undo is not None:
@@ -135,6 +148,12 @@ class LoopThread:
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._ended.wait()
         self._loop.close()
+
+
+def _ignore_error(task: asyncio.Task[Any]) -> None:
+    """For a task that has no caller left."""
+    if not task.cancelled():
+        task.exception()
 
 
 class _LoopThreadHolder:
@@ -260,6 +279,13 @@ def close_on_loop(work: Coroutine[Any, Any, object]) -> None:
             return
         raise
     thread.run_or_start(work)
+
+
+def start_on_loop(work: Callable[[], Coroutine[Any, Any, object]]) -> None:
+    """Cleans up for an interrupted caller; see `LoopThread.start`. Without a LoopThread, this process has nothing open."""
+    thread = _HOLDER._running
+    if thread is not None:
+        thread.start(work)
 
 
 # --- callbacks

@@ -17,22 +17,34 @@ class OpenBlocks(Generic[Entry]):
     """What the open blocks of one object hold. Only `__enter__`, `__exit__` and their asyncio forms may call the methods."""
 
     def __init__(self) -> None:
-        self._entries: dict[object, tuple[_Opener, Entry]] = {}
+        self._entries: dict[Entry, _Opener] = {}
 
     def __bool__(self) -> bool:
         return bool(self._entries)
 
     def enter(self, owner: object, entry: Entry) -> None:
         """Called at the start of a block, with its task or thread."""
-        self._entries[object()] = _Opener(block_site(), owner), entry
+        self._entries[entry] = _Opener(block_site(), owner)
+
+    def find(self, owner: object) -> Entry:
+        """Returns the entry of the innermost block of this site. For methods that are called by hand, the owner decides."""
+        return self._innermost(block_site(), owner)
+
+    def discard(self, entry: Entry) -> None:
+        """Idempotent, so a thread can repeat it after an interruption."""
+        self._entries.pop(entry, None)
 
     def leave(self, owner: object) -> Entry:
-        """Returns the entry of the innermost block of this site. For methods that are called by hand, the owner decides."""
-        site, entries = block_site(), self._entries.copy()
+        """As `find`, and removes the entry."""
+        entry = self._innermost(block_site(), owner)
+        del self._entries[entry]
+        return entry
 
-        def evidence(key: object) -> tuple[bool, bool, bool]:
-            opener, _ = entries[key]
+    def _innermost(self, site: object, owner: object) -> Entry:
+        entries = self._entries.copy()
+
+        def evidence(entry: Entry) -> tuple[bool, bool, bool]:
+            opener = entries[entry]
             return opener.site is site, opener.owner == owner, isinstance(opener.owner, asyncio.Task) and opener.owner.done()
 
-        _, entry = self._entries.pop(max(reversed(entries), key=evidence))
-        return entry
+        return max(reversed(entries), key=evidence)

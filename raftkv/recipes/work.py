@@ -95,7 +95,7 @@ class Block:
 
 
 class Work:
-    """The open blocks of one hold. Threads may call `enter` and `remove`; all else runs on the event loop."""
+    """The open blocks of one hold. Threads may call `enter`, `add` and `remove`; all else runs on the event loop."""
 
     def __init__(self) -> None:
         self.declared = False
@@ -120,9 +120,13 @@ class Work:
     def enter(self, task: asyncio.Task[Any] | None, thread: int | None = None, *, main: bool = True) -> Block:
         """Called at the start of a block."""
         block = Block(task, thread, main=main)
+        self.add(block)
+        return block
+
+    def add(self, block: Block) -> None:
+        """As `enter`, for a thread, which must know its block even if a signal interrupts this call."""
         self._blocks.append(block)
         _ENCLOSING.set((*(each for each in _ENCLOSING.get() if each() is not None), ref(block)))
-        return block
 
     def remove(self, block: Block) -> None:
         """Called at the end of a block."""

@@ -1,13 +1,21 @@
 """A time limit or a signal interrupts a thread that releases something."""
 
+import gc
+import linecache
+import sys
 import threading
+import warnings
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from itertools import count
 
 import pytest
 
 from raftkv.client import threads
 from raftkv.client.loop_thread import loop_thread
+from raftkv.clock import unix_time
+from raftkv.errors import HeldAlreadyError
 from tests.client.programs import run
 
 pytestmark = pytest.mark.slow
@@ -162,3 +170,135 @@ def test_a_timeout_of_gevent_that_is_due_at_the_end_of_a_block_leaves_no_lock(cl
                     pass
                 timeout.close()
     """)
+
+
+class Interruption:
+    """Raises TimeLimit before one line of raftkv in the calling thread, as a signal handler could."""
+
+    def __init__(self, lines):
+        self.lines = lines
+        self.place = None
+
+    def trace(self, frame, event, _argument):
+        if not frame.f_globals.get("__name__", "").startswith("raftkv."):
+            return None
+        line = linecache.getline(frame.f_code.co_filename, frame.f_lineno).strip()
+        # Python runs no handler in a line without a call, or between a `with` block and the release of a built-in lock.
+        if event == "line" and "(" in line and not line.startswith("with "):
+            self.lines -= 1
+            if self.lines < 0:
+                self.place = f"{frame.f_code.co_qualname}: {line}"
+                raise TimeLimit
+        return self.trace
+
+    def run(self, block, body=lambda _: None):
+        usual = sys.gettrace()
+        gc.disable()  # a destructor would swallow the exception
+        try:
+            sys.settrace(self.trace)
+            with block as held:
+                sys.settrace(usual)
+                body(held)
+                sys.settrace(self.trace)
+        except TimeLimit:
+            return
+        finally:
+            sys.settrace(usual)
+            gc.enable()
+        assert self.place is None
+
+
+@pytest.fixture
+def interruptions():
+    """One for each line in turn."""
+
+    def each():
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", "coroutine .* was never awaited")
+            for lines in count():
+                interruption = Interruption(lines)
+                yield interruption
+                if interruption.place is None:
+                    break
+        assert lines > 10
+
+    with closing(each()) as all_lines:
+        yield all_lines
+
+
+def wait_until(condition, interruption):
+    """Without a pause, because each check is a call."""
+    deadline = unix_time() + 20
+    while not condition():
+        assert unix_time() < deadline, interruption.place
+
+
+@pytest.mark.parametrize(
+    "recipe",
+    [pytest.param(each, marks=() if each == "lock" else pytest.mark.exhaustive) for each in BLOCKS if each != "lease"],
+)
+def test_a_signal_at_any_line_leaves_no_hold(client, name, recipe, interruptions):
+    for number, interruption in enumerate(interruptions):
+        own = f"{name}/{number}"
+        held = partial(is_held, client, own)
+        interruption.run(BLOCKS[recipe](client, own), lambda _, held=held, at=interruption: wait_until(held, at))
+        wait_until(lambda: not is_held(client, name), interruption)
+
+
+@pytest.mark.exhaustive
+def test_a_signal_at_any_line_leaves_no_renewed_lease(client, interruptions):
+    for interruption in interruptions:
+        lease = client.lease(600)
+        interruption.run(lease)
+        wait_until(lambda lease=lease: client.put("tick", "") and not lease.alive, interruption)
+
+
+@pytest.mark.exhaustive
+def test_a_signal_at_any_line_spares_the_other_blocks_of_a_shared_object(client, name, interruptions):
+    semaphore = client.semaphore(name, 3)
+    with ThreadPoolExecutor(1) as helper, ExitStack() as stack, semaphore as outer:
+        other = helper.submit(stack.enter_context, semaphore).result()
+        keys = client.range(f"{name}/", prefix=True).count
+        for interruption in interruptions:
+            interruption.run(semaphore)
+            wait_until(lambda: client.range(f"{name}/", prefix=True).count == keys, interruption)
+            outer.check()
+            other.check()
+    assert not is_held(client, name)
+
+
+def test_a_signal_at_any_line_keeps_the_key_for_declared_work(client, name, interruptions):
+    with ThreadPoolExecutor(1) as helper:
+        for interruption in interruptions:
+            held = client.lock(name, timeout=20).acquire()
+            working = threading.Event()
+
+            def work(held=held, working=working):
+                with held.working():
+                    working.set()
+                    return held.ended.wait(20) and held.verify()
+
+            kept = helper.submit(work)
+            working.wait()
+            interruption.run(held)
+            assert kept.result(), interruption.place
+
+
+def test_a_signal_at_the_start_of_an_inner_block_spares_the_outer_block_of_its_hold(client, name, interruptions):
+    entered = []
+    with client.lock(name) as held:
+        for interruption in interruptions:
+            interruption.run(held, entered.append)
+            if entered:
+                break
+            held.check()
+    assert not is_held(client, name)
+
+
+@pytest.mark.parametrize("recipe", ["lock", "elector", "registration"])
+def test_a_rejected_inner_block_spares_the_outer_one(cluster, client, name, recipe):
+    block = BLOCKS[recipe](client, name)
+    with block:
+        with pytest.raises((RuntimeError, HeldAlreadyError)), block:
+            pass
+        cluster.wait_until(lambda: is_held(client, name))
