@@ -38,9 +38,11 @@ def first_to_expire(presented: Sequence[x509.Certificate], trusted: Sequence[x50
     """
     if not presented:
         return None
-    in_use = _issuers(presented, trusted)
     if trusted:
-        in_use.append(max(trusted, key=_expiry))
+        in_use = [*_issuers(presented, trusted), max(trusted, key=_expiry)]
+    else:  # the higher CAs do not count, so they must not decide between copies of the direct issuer
+        copies = sorted(_signers(presented[0], presented), key=_expiry)
+        in_use = [each for each in copies[-1:] if not _is_root(each)]
     return min((_as_issuer(each) for each in in_use if each != presented[0]), default=None)
 
 

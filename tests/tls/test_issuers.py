@@ -12,6 +12,7 @@ ROOT = issue("root", 900)
 BEFORE_RENEWAL = issue("root", 5, key=ROOT.key)
 RETIRED = issue("root", -1)
 MIDDLE = issue("middle", 800, ROOT)
+OLD_MIDDLE = issue("middle", -1, ROOT, key=MIDDLE.key)
 LEAF = issue("leaf", 365, MIDDLE)
 CASES = {
     "root": ([LEAF, MIDDLE], [BEFORE_RENEWAL, issue("next", 999)], [5]),
@@ -23,6 +24,15 @@ CASES = {
     "cross-signed public root": ([LEAF, MIDDLE, issue("root", -1, RETIRED, key=ROOT.key)], [], [800]),
     "retired root in the chain": ([LEAF, MIDDLE, issue("root", -1, RETIRED, key=ROOT.key), RETIRED], [], [800]),
     "old copy of the root in the chain": ([issue("leaf", 365, ROOT), BEFORE_RENEWAL], [], []),
+    "expired intermediate": ([LEAF, OLD_MIDDLE], [], [-1]),
+    "expired intermediate below a valid root": ([LEAF, OLD_MIDDLE, ROOT], [], [-1]),
+    "two copies of the intermediate": ([LEAF, OLD_MIDDLE, MIDDLE], [], [800]),
+    "two copies, and an old root": (
+        [LEAF, issue("middle", -1, RETIRED, key=MIDDLE.key), MIDDLE, issue("root", -2, key=ROOT.key)],
+        [],
+        [800],
+    ),
+    "root and its cross-signed copy": ([issue("leaf", 365, ROOT), issue("root", -1, RETIRED, key=ROOT.key), ROOT], [], []),
     "separate CA for clients": ([LEAF], [RETIRED, issue("clients", 7)], [7]),
     "self-signed": ([ROOT], [ROOT], []),
     "unknown": ([LEAF], [], []),
