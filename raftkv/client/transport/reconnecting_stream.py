@@ -6,7 +6,7 @@
 
 Its `StreamUser` sends the first messages on each new stream, handles the received ones, and is notified of errors that no other
 endpoint could fix. Streams require a leader (metadata `hasleader`): a node that has lost its leader ends them, because it no longer
-gets any changes. A lease may not outlast the wait for an election, so a rejected stream tries the other endpoints, while calls stay.
+gets any changes. A lease may expire during the wait for an election, so a rejected stream tries the other endpoints, while calls stay.
 """
 
 import asyncio
