@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import fields
 from pathlib import Path
 
-from raftkv.client.jobs.options import EMBED_OPTIONS, JOB_OPTIONS, NODE_OPTIONS, TORCHRUN_OPTIONS
+from raftkv.client.jobs.options import ADOPT_OPTIONS, EMBED_OPTIONS, JOB_OPTIONS, NODE_OPTIONS, TORCHRUN_OPTIONS
 from raftkv.config import ServerConfig
 from raftkv_cli.options.etcd_flags import ETCD_FLAGS, Support
 
@@ -47,6 +47,7 @@ def job_options() -> Iterator[str]:
         ("Node options", "options-of-a-node", NODE_OPTIONS),
         ("Only for torchrun", "", TORCHRUN_OPTIONS),
         ("Embedded members", "", EMBED_OPTIONS),
+        ("Only for adopted launches", "", ADOPT_OPTIONS),
     ):
         if former_anchor:
             yield f'<a id="{former_anchor}"></a>\n'

@@ -8,6 +8,7 @@ import os
 import sys
 
 OLDEST = (2, 6)
+LAUNCHERS = frozenset({"torchrun", "torch.distributed.run", "torch.distributed.launch", "accelerate"})
 
 
 def problem() -> str:
@@ -24,6 +25,11 @@ def refuse_old_launcher() -> None:
     """The entry point: ends a launcher that asks an old torch for this backend, and leaves all other programs alone."""
     if (line := problem()) and _is_backend_requested():
         sys.exit(line)
+    if line and "RAFTKV_ADOPT" in os.environ and LAUNCHERS.intersection(map(os.path.basename, sys.orig_argv[1:4])):
+        from raftkv import _torchrun  # noqa: PLC0415  # see the module's docstring
+
+        if _torchrun.wants_adoption():
+            _torchrun.log_declined(line)
 
 
 def _is_backend_requested() -> bool:

@@ -1,13 +1,20 @@
-"""The entry point of the group `torchrun.handlers`, which torchrun needs for `--rdzv-backend raftkv`.
+"""The entry point of the group `torchrun.handlers`, which torchrun needs for `--rdzv-backend raftkv` and for RAFTKV_ADOPT.
 
 torch loads it in every program that imports its rendezvous package, in the middle of that import. So nothing here imports torch, or
 the rest of raftkv, before a job asks for this backend.
 """
 
+import os
 import sys
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
+
+ADOPT = "RAFTKV_ADOPT"
+Creator = Callable[[Any], Any]
+"""Makes a handler from torch's RendezvousParameters."""
 
 
 def get_handler() -> Callable[[Any], Any]:
@@ -18,7 +25,63 @@ def get_handler() -> Callable[[Any], Any]:
     if (schemes := sys.modules.get("torch.distributed.rendezvous")) is not None:
         with suppress(RuntimeError):  # already registered
             schemes.register_rendezvous_handler("raftkv", _rendezvous)
+    if wants_adoption():
+        _wrap_backends()
+        return partial(_adopt, _create_handler)
     return _create_handler
+
+
+def wants_adoption() -> bool:
+    """Environment files may keep the quotes of a value."""
+    return os.environ.get(ADOPT, "").strip("\"' \t\r\n").lower() not in {"", "0", "false", "no", "off"}
+
+
+def decline(parameters: Any, create_native: Creator, reason: str, store: object = None) -> Any:
+    """Returns torch's own handler. `store` stays open until its end, because other agents are connected to it."""
+    log_declined(reason)
+    handler, kept = create_native(parameters), [store]
+    value, shutdown = os.environ.pop(ADOPT), weakref.WeakMethod(handler.shutdown)  # a cycle would keep its port open
+
+    def restore_and_shut_down() -> Any:
+        os.environ[ADOPT] = value
+        kept.clear()
+        return (method := shutdown()) and method()
+
+    handler.shutdown = restore_and_shut_down
+    return handler
+
+
+def log_declined(reason: str) -> None:
+    """Prints the line of a launch that is not adopted."""
+    from raftkv.log_line import log_line  # noqa: PLC0415  # see the module's docstring
+
+    log_line(f"declined this launch, which runs as without {ADOPT}: {reason}")
+
+
+def _wrap_backends() -> None:
+    """Torch's `register` rejects a name that is taken."""
+    try:
+        creators = sys.modules["torch.distributed.elastic.rendezvous.api"].rendezvous_handler_registry._registry  # noqa: SLF001
+    except (KeyError, AttributeError):
+        log_declined("this torch lacks rendezvous_handler_registry._registry")
+        return
+    creators.update({backend: partial(_adopt, create) for backend, create in creators.items()})
+
+
+def _adopt(create_native: Creator, parameters: Any) -> Any:
+    if not wants_adoption():
+        return create_native(parameters)
+    if parameters.backend not in {"static", "c10d"}:
+        return decline(parameters, create_native, f"its backend is {parameters.backend}, not static or c10d")
+    if sys.platform != "linux":
+        return decline(parameters, create_native, "adoption needs Linux")
+    try:
+        from raftkv.torch._adopt.handler import create_handler  # noqa: PLC0415  # see the module's docstring
+    except Exception as error:  # noqa: BLE001  # such as protobuf's, if the training pins an old version
+        reason = f"raftkv cannot be imported: {error!r}"
+    else:
+        return create_handler(parameters, os.environ[ADOPT], create_native)
+    return decline(parameters, create_native, reason)
 
 
 def _create_handler(parameters: Any) -> Any:

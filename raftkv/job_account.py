@@ -12,6 +12,7 @@ from raftkv.round_end.record import changed, sentence
 STATE_NAMES = {number: name.lower() for name, number in pb.JobState.Kind.items()}
 MAX_NAMED = 8
 RERUN_ADVICE = "With --rdzv-conf rerun=true, a launch after a success or failure runs the same command again"
+_STORE_TIMEOUT = re.compile(r"waiting for clients|timed out after \S+ while trying to connect to \(")
 _OWN_STORE_TIMEOUT = re.compile(
     r"waiting for clients|timed out after \S+ while trying to connect to \((127\.0\.0\.1|localhost),"
 )
@@ -118,11 +119,11 @@ def conclusion(status: pb.JobStatus, of: str = "") -> str:
     return f"{beginning} {first_cause(status)}"
 
 
-def why_failed(status: pb.JobStatus) -> Iterator[Finding]:
-    """Yields the problems of the network, and last the cause of a failed job."""
+def why_failed(status: pb.JobStatus, *, has_master_addr: bool = False) -> Iterator[Finding]:
+    """Yields the problems of the network, and last the cause of a failed job. `has_master_addr`: as for `own_stores`."""
     yield from broken_links(status)
     yield from loopback_names(status)
-    yield from own_stores(status)
+    yield from own_stores(status, has_master_addr=has_master_addr)
     if status.outcome == pb.FAILED and status.reason:
         if status.places:
             yield _note(status, "job-places", status.places, "")
@@ -148,11 +149,15 @@ def loopback_names(status: pb.JobStatus) -> Iterator[Finding]:
         yield _note(status, "job-loopback", status.loopback, advice)
 
 
-def own_stores(status: pb.JobStatus) -> Iterator[Finding]:
-    """Yields the likely cause of a timeout at a store that is not the agent's."""
-    if _OWN_STORE_TIMEOUT.search(end_of(status).text):
-        problem = "the workers have not met at a TCP store, and MASTER_ADDR is 127.0.0.1 on each node by default"
-        advice = "If the script opens a port of its own there, as with init_method=tcp://, add --rdzv-conf master_addr=rank0."
+def own_stores(status: pb.JobStatus, *, has_master_addr: bool = False) -> Iterator[Finding]:
+    """Yields the likely cause of a timeout at a store that is not the agent's. `has_master_addr`: MASTER_ADDR is known to be rank 0's."""
+    text = end_of(status).text
+    if _STORE_TIMEOUT.search(text):
+        problem = "the workers have not met at a TCP store"
+        advice = "If the script uses a fixed address, as with --dist-url tcp://, replace that with env://."
+        if _OWN_STORE_TIMEOUT.search(text) and not has_master_addr:
+            problem += ", and MASTER_ADDR is 127.0.0.1 on each node by default"
+            advice += " If it needs a port of its own at MASTER_ADDR, add --rdzv-conf master_addr=rank0 unless that is set."
         yield _note(status, "job-master-addr", problem, advice)
 
 

@@ -67,7 +67,7 @@ class JobMembers:
         self._hosts = [each.host for each in parse_endpoints(settings.endpoints)]
         self._stack = AsyncExitStack()
         tls = settings.tls
-        _make_private(Path(settings.directory))
+        make_private(Path(settings.directory))
         self._key_folder: Path | None = None
         if settings.secret:
             self._key_folder = self._stack.enter_context(key_folder(Path(settings.directory)))
@@ -424,7 +424,7 @@ def is_this_host(host: str) -> bool:
     return False
 
 
-def _make_private(directory: Path) -> None:
+def make_private(directory: Path) -> None:
     """Another user could have created a folder with this name in /tmp, and could then replace the members' files."""
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)

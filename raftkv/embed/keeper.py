@@ -140,7 +140,9 @@ def start_keeper(settings: EmbedSettings, endpoint: str) -> "subprocess.Popen[by
     return keeper
 
 
-class _KeptMember(Member):
+class KeptMember(Member):
+    """A member of a job's own cluster."""
+
     def report(self, level: int, text: str) -> None:
         """The member's own log has it."""
 
@@ -166,7 +168,7 @@ class Keeper:
         if len(settings.endpoints) == 1 and settings.peer_port is None:  # it never gets a peer, so the URL only names it
             scheme = "https" if settings.secret or settings.certificate else "http"
             options["listen-peer-urls"] = f"{scheme}://127.0.0.1:0"
-        self._member = _KeptMember(
+        self._member = KeptMember(
             endpoint,
             settings.endpoints,
             data_dir=self._folder.path,

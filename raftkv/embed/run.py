@@ -83,7 +83,7 @@ class Runs:
         """Begins a run unless another node has done so. The caller has entered."""
         async with self.client.lock(self._lock):
             if not (state := await self.state()).run:
-                await self._wait_for_rules()
+                await self.wait_for_rules()
                 run, generation = os.urandom(8).hex(), 0
                 if self._settings.checkpoint_list:
                     await asyncio.to_thread(
@@ -99,7 +99,7 @@ class Runs:
                 await self.client.txn([Version(self._keys + "run") == 0], puts)
         return await self.state()
 
-    async def _wait_for_rules(self) -> None:
+    async def wait_for_rules(self) -> None:
         """A new cluster follows the oldest rules of jobs until all members have reported their versions. So a member that has not
         come is removed by an ordinary change of members. It adds itself when it comes.
         """

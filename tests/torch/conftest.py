@@ -10,6 +10,7 @@ import pytest
 from raftkv.preloaded.server import PreloadedServer
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.harness.raftkv import RaftkvCluster
+from tests.torch.adoption import Nodes
 from tests.torch.launches import AT_IMPORT, MODULES, STANDING, Launches
 
 
@@ -42,3 +43,9 @@ def _own_environment() -> Iterator[None]:
     """A handler exports its endpoints and its rank for the workers, and later tests would read them."""
     with patch.dict(os.environ):
         yield
+
+
+@pytest.fixture
+def unchanged(tmp_path):
+    with Nodes(tmp_path) as nodes:
+        yield nodes

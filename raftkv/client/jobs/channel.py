@@ -26,6 +26,7 @@ class NodeChannel:
         self.join = join
         """What the node's next join has."""
         self.ttl_s = ttl_s
+        self.leave_timeout_s = ttl_s
         self.opened_with: CallDispatcher | None = None
         self.status_watch: JobStatusWatch | None = None
         self.at_risk_since: float | None = None

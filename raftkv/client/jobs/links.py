@@ -35,7 +35,7 @@ class WorkersAddress(NamedTuple):
 
 def workers_address(endpoints: Iterable[str]) -> WorkersAddress:
     """Blocks. gloo takes the interface in its variable, or else the address of the host's name; NCCL needs no such name."""
-    interfaces, name = _interfaces(), socket.gethostname()
+    interfaces, name = interface_addresses(), socket.gethostname()
     if chosen := os.environ.get("GLOO_SOCKET_IFNAME", "").partition(",")[0]:
         host = interfaces.get(chosen, "")
         if host.startswith("127."):
@@ -56,7 +56,7 @@ def workers_address(endpoints: Iterable[str]) -> WorkersAddress:
     return WorkersAddress(host, printable(f"the host name {name} resolves to a loopback address there, or to none{remedy}"))
 
 
-def _interfaces() -> dict[str, str]:
+def interface_addresses() -> dict[str, str]:
     """Their IPv4 addresses, by name."""
     if sys.platform != "linux":
         return {}

@@ -190,6 +190,13 @@ EMBED_OPTIONS: Mapping[str, Option] = {
     "embed_checkpoint_list_interval": Option(SECONDS, "time between updates of that file", "1s"),
     "embed_start_timeout": Option(SECONDS, "how long a node waits for the embedded members to start", unset="`join_timeout`"),
 }
+
+ADOPT_OPTIONS: Mapping[str, Option] = {
+    "restarts": Option(NUMBER, "how often each agent restarts failed workers", unset="`--max-restarts`"),
+    "job": Option(TEXT, "the job's name, by which a later launch [finds its checkpoints](../training/adopt.md#resume-in-the-next-launch)", unset="a new name"),
+    "port": Option(_number(65534), "the member's port on the master; 0: any free one", "0"),
+}
+"""Only for RAFTKV_ADOPT."""
 # fmt: on
 
 OPTIONS: Mapping[str, Option] = {**JOB_OPTIONS, **NODE_OPTIONS, **TORCHRUN_OPTIONS, **EMBED_OPTIONS}
@@ -198,18 +205,21 @@ OPTIONS: Mapping[str, Option] = {**JOB_OPTIONS, **NODE_OPTIONS, **TORCHRUN_OPTIO
 class Options:
     """The values that a user has given, by name. `label` returns the name of an option as that user writes it."""
 
-    def __init__(self, given: Mapping[str, Any], label: Callable[[str], str] = str) -> None:
+    def __init__(
+        self, given: Mapping[str, Any], label: Callable[[str], str] = str, rows: Mapping[str, Option] = OPTIONS
+    ) -> None:
+        self._rows = rows
         self._given = given
         self._label = label
 
     def text(self, name: str) -> str:
         """The value as it was given; empty if it was not."""
         text = str(self._given.get(name, ""))
-        return text.strip() if OPTIONS[name].type is SECRET else clean_text(text)
+        return text.strip() if self._rows[name].type is SECRET else clean_text(text)
 
     def __getitem__(self, name: str) -> Any:
         """The parsed value or default; None if there is neither. Raises ConfigError."""
-        option = OPTIONS[name]
+        option = self._rows[name]
         text = self.text(name) or option.default
         try:
             return option.type.parse(text) if text else None

@@ -152,7 +152,7 @@ class Participant:
         if self._channel.inherited:
             return
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + self._channel.ttl_s
+        deadline = loop.time() + self._channel.leave_timeout_s
         if self._channel.status_watch is not None:
             self._channel.status_watch.end()
             with suppress(RaftKVError, TimeoutError):
@@ -479,7 +479,7 @@ def channel_of(participant: Participant) -> NodeChannel:
 async def give_up(participant: Participant, waited_s: float) -> RendezvousTimeoutError:
     """Leaves after a wait for a world. That has a limit of its own, because the cluster may be the reason for the wait."""
     with suppress(RaftKVError, TimeoutError):
-        async with asyncio.timeout(channel_of(participant).ttl_s):
+        async with asyncio.timeout(channel_of(participant).leave_timeout_s):
             await participant.leave("no world in time")
     return RendezvousTimeoutError(participant.job, waited_s)
 

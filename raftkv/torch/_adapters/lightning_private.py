@@ -17,7 +17,7 @@ from lightning.fabric.utilities.distributed import DistributedSamplerWrapper
 from lightning.pytorch import LightningModule
 from lightning.pytorch.callbacks import BatchSizeFinder, LearningRateFinder
 
-from raftkv.torch._loop.libraries import Library
+from raftkv.torch._libraries import Library
 from raftkv.torch._loop.patching import is_older, replaced
 
 LIGHTNING = Library("lightning", lightning.__version__, "2.5", "2.6")

@@ -9,7 +9,7 @@ from typing import Any
 import transformers
 from transformers import Trainer
 
-from raftkv.torch._loop.libraries import Library
+from raftkv.torch._libraries import Library
 from raftkv.torch._loop.patching import is_older
 
 TRANSFORMERS = Library("transformers", transformers.__version__, "4.57", "5.27")

@@ -48,6 +48,8 @@ class Diagnosis:
         self.suspicion: WorkerFailure | None = None
         """What the workers showed when another node ended their round. It uses up no restart."""
         self.reader = CollectiveReader(self.workers, self._processes, options)
+        self.has_master_addr: bool = options["master_addr"] == "rank0"
+        """Whether MASTER_ADDR is that of rank 0."""
         self._printed: End | None = None
         self._hinted = False
         self._concluded = False
@@ -158,7 +160,7 @@ class Diagnosis:
         if status.places:
             log_line(printable(status.places))
         self._printed = None
-        for finding in why_failed(status):
+        for finding in why_failed(status, has_master_addr=self.has_master_addr):
             log_line(line_of(finding))
 
     async def wait_for_cause(self, participant: Participant, own: WorkerFailure | None) -> None:
@@ -176,7 +178,7 @@ class Diagnosis:
         if status is None or not self._enabled or self._concluded:
             return
         self._concluded = True
-        lines = [line_of(each) for each in why_failed(status)]
+        lines = [line_of(each) for each in why_failed(status, has_master_addr=self.has_master_addr)]
         is_known = own is None or own.evidence == Evidence.LOST_PEER or _is_reported(own, status)
         follows_wait = end_of(status).wait or end_of(status).gave_up
         if follows_wait and status.outcome != pb.FAILED:

@@ -55,7 +55,9 @@ class Outcome(Enum):
 class Exits:
     """For one agent."""
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, *, paused_code: int = 0) -> None:
+        """`paused_code`: after a planned stop, unless requeue_exit_code is set."""
+        self._paused_code = paused_code
         self._requeue_code: int = options["requeue_exit_code"]
         self._file = OutcomeFile(options["outcome_file"]) if options["outcome_file"] else None
         self.is_rejected = False
@@ -68,7 +70,7 @@ class Exits:
             Outcome.RAN_NOTHING: 1,
             Outcome.WORKERS_FAILED: 1,
             Outcome.FATAL_CODE: fatal_code,
-            Outcome.PREEMPTED: self._requeue_code,
+            Outcome.PREEMPTED: self._requeue_code or self._paused_code,
             Outcome.SIGNALLED: self._requeue_code or None,
             Outcome.TOO_FEW_NODES: self._requeue_code or None,
             Outcome.UNKNOWN: self._requeue_code or 1,

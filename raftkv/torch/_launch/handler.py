@@ -59,6 +59,7 @@ from raftkv.torch._launch.membership import Membership
 from raftkv.torch._launch.rdzv_conf import checked_access, label
 from raftkv.torch._launch.round_store import RoundStore
 from raftkv.torch._launch.signals import NoticeSignals
+from raftkv.torch.store import Store
 
 BACKEND = "raftkv"
 CLOCK = SystemClock()
@@ -81,6 +82,7 @@ class RaftkvRendezvous(RendezvousHandler):
 
     def __init__(self, parameters: RendezvousParameters, access: Access) -> None:
         self._parameters = parameters
+        self._job = str(parameters.run_id)
         self._options = options = Options(parameters.config, label)
         host = parameters.local_addr or socket.getfqdn()
         self._diagnosis = Diagnosis(host, options, max_nodes=parameters.max_nodes)
@@ -96,7 +98,7 @@ class RaftkvRendezvous(RendezvousHandler):
         return BACKEND
 
     def get_run_id(self) -> str:
-        return str(self._parameters.run_id)
+        return self._job
 
     @property
     def use_agent_store(self) -> bool:
@@ -112,7 +114,7 @@ class RaftkvRendezvous(RendezvousHandler):
                 os.environ[FINISH_TIMEOUT] = f"{membership.finish_timeout_s:f}"
         membership.preloading.begin_round()
         self._hook_agent()
-        with translated(self.get_run_id()):
+        with translated(self._job):
             while True:
                 self._store.end_round()
                 world = self._next_round()
@@ -121,7 +123,7 @@ class RaftkvRendezvous(RendezvousHandler):
                 server = self._store.serve(world, membership.access, client)
                 if self._hooks is not None:
                     self._hooks.begin_round(node)
-                if membership.ranks.assign(server.store(), world, participant):
+                if self._prepare_round(server.store(), world, participant):
                     break
             keeps_workers = self._hooks is not None and self._hooks.keeps_workers
             if not keeps_workers:  # those still run the text that they have started with
@@ -138,15 +140,15 @@ class RaftkvRendezvous(RendezvousHandler):
         return status is not None and status.phase == pb.CLOSED
 
     def set_closed(self) -> None:
-        with translated(self.get_run_id()):
+        with translated(self._job):
             agent = self._membership.joined()
-            agent.run(agent.value.client.rendezvous(self.get_run_id()).close("closed by an agent"))
+            agent.run(agent.value.client.rendezvous(self._job).close("closed by an agent"))
 
     def num_nodes_waiting(self) -> int:
         if self._membership.members is not None:
             self._membership.members.check()
         status = self._membership.status
-        if status is None or (self._hooks is not None and self._hooks.lets_workers_finish()):
+        if status is None or self._lets_workers_finish():
             return 0
         stopped = self._hooks is not None and self._hooks.state is State.EXITED
         return max(1, status.waiting) if stopped or self._membership.joined().value.node.must_restart() else 0
@@ -231,7 +233,14 @@ class RaftkvRendezvous(RendezvousHandler):
             self._exits.exit(Outcome.PREEMPTED, str(error))
             raise RendezvousClosedError(str(error)) from None
 
+    def _prepare_round(self, store: Store, world: Round, participant: Participant) -> bool:
+        """Returns False if the round has ended meanwhile."""
+        return self._membership.ranks.assign(store, world, participant)
+
     # --- the events that end an agent
+
+    def _lets_workers_finish(self) -> bool:
+        return self._hooks is not None and self._hooks.lets_workers_finish()
 
     def _after_timeout(self, error: errors.RendezvousTimeoutError) -> None:
         status = self._membership.status
@@ -266,7 +275,7 @@ class RaftkvRendezvous(RendezvousHandler):
             return run_on_loop(node.unless_unreachable(finishing, self._membership.finish_timeout_s))
         except (errors.DeadlineExceededError, errors.JobNotFoundError) as error:
             text = (
-                f"the workers of this node have exited with 0, but the outcome of job {self.get_run_id()} is unknown: {error}. "
+                f"the workers of this node have exited with 0, but the outcome of job {self._job} is unknown: {error}. "
                 "Start the job again to go on from its last checkpoint"
             )
         log_line(text)

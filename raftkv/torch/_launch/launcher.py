@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 from types import FrameType, TracebackType
+from typing import Any
 
 import torch
 from torch.distributed.elastic.agent.server.api import SimpleElasticAgent
@@ -14,11 +15,17 @@ from torch.distributed.elastic.agent.server.api import SimpleElasticAgent
 from raftkv.log_line import log_line
 
 TORCHRUN = str(Path(torch.__file__).with_name("distributed") / "run.py")
+LAUNCHER = "torch.distributed.launcher.api"
 
 
 def calling_agent() -> SimpleElasticAgent | None:
     """The agent that calls the handler; None: another program does."""
     return next((found for frame in _callers() if isinstance(found := frame.f_locals.get("self"), SimpleElasticAgent)), None)
+
+
+def calling_config() -> Any:
+    """The LaunchConfig for which torch's `launch_agent` creates the handler; None: another program creates it."""
+    return next((frame.f_locals.get("config") for frame in _callers() if frame.f_globals.get("__name__") == LAUNCHER), None)
 
 
 def without_traceback(error: Exception) -> Exception:

@@ -36,7 +36,7 @@ class WorkerRanks:
         if self.workers and not world.identical_workers:
             try:
                 self._assigned = self._exchange(
-                    _RoundStore(store, world.token, participant), world.rank, world.world_size, self._spec
+                    ExchangeStore(store, world.token, participant), world.rank, world.world_size, self._spec
                 )
             except RoundOverError:
                 return False
@@ -49,7 +49,7 @@ class WorkerRanks:
         return True
 
 
-class _RoundStore:
+class ExchangeStore:
     """The store for torch's exchange. A wait for a lost node raises RoundOverError when the round ends, not after 300 seconds."""
 
     def __init__(self, store: Store, token: int, participant: Participant) -> None:

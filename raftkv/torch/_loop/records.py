@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 from raftkv.client import BlockingClient
+from raftkv.client.jobs.worker import JOB_NAMING
 from raftkv.errors import ConfigError, JobNotFoundError
 from raftkv.torch._loop.agreement import any_worker, from_first_worker, world_rank
 from raftkv.torch._loop.digests import way_out
@@ -66,6 +67,11 @@ def find_checkpoint(
         group: The process group of the workers.
     """
     earlier = job_to_continue(resume_from)
+    if os.environ.get(JOB_NAMING) == "generated":
+        log_once(
+            f"job {training.job} belongs to this launch alone. A later launch resumes its checkpoints only with"
+            f" {RESUME_FROM}={training.job}. To resume at each launch, add job=NAME to RAFTKV_ADOPT"
+        )
 
     def decide() -> tuple[Choice, bool, str]:
         choice = _choose_patiently(partial(choose, training, record_of(training.job), this_program().is_of_this_run))

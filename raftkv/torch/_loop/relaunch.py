@@ -10,6 +10,7 @@ folder that is named by the time. Such a program shows all of them at once after
 """
 
 import hashlib
+import os
 import sys
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -24,6 +25,7 @@ from torch import Tensor
 from torch.optim import Optimizer
 
 from raftkv.client.jobs.attempts import AgentStart
+from raftkv.client.jobs.worker import JOB_NAMING
 from raftkv.errors import ConfigError
 from raftkv.torch._loop.agreement import world_size
 from raftkv.torch._loop.program import log, this_program
@@ -32,7 +34,6 @@ from raftkv.torch._loop.torch_private import has_step_hooks
 from raftkv.training.manifest import Launch
 from raftkv.training.resume import RESUME_FROM
 
-_ANEW = "To train anew, use another --rdzv-id and another folder"
 _INITIAL: WeakKeyDictionary[Optimizer, dict[str, str]] = WeakKeyDictionary()
 """An optimizer may outlive a training and a world, which change its hyperparameters."""
 
@@ -75,7 +76,9 @@ class Relaunch:
         differences = self._differences()
         if not differences:
             if is_finished and self._is_repetition():
-                log(f"WARNING: no step runs, because job {saved.job} has finished this training ({saved.location}). {_ANEW}")
+                log(
+                    f"WARNING: no step runs, because job {saved.job} has finished this training ({saved.location}). {_how_to_train_anew()}"
+                )
             return
         if self._is_restart():
             self._renew_world()
@@ -83,12 +86,12 @@ class Relaunch:
         if is_finished:
             text = (
                 f"nothing was trained, because job {saved.job} has finished this training in an earlier run ({saved.location}),"
-                f" although this launch has {differences}. {_ANEW}. To use the finished weights, set {RESUME_FROM}={saved.job}"
+                f" although this launch has {differences}. {_how_to_train_anew()}. To use the finished weights, set {RESUME_FROM}={saved.job}"
             )
         else:
             text = (
                 f"this launch has {differences}, but job {saved.job} has the checkpoint of an earlier one ({saved.location}),"
-                f" whose hyperparameters a resume restores. {_ANEW}. To confirm the resume, set {RESUME_FROM}={saved.job}"
+                f" whose hyperparameters a resume restores. {_how_to_train_anew()}. To confirm the resume, set {RESUME_FROM}={saved.job}"
             )
         if self._is_other_experiment(is_finished=is_finished):
             if self._has_other_folder:  # this failure ends an embedded run, and so its record
@@ -138,6 +141,10 @@ class Relaunch:
         if self._has_other_folder and self._changes:
             with suppress(OSError):
                 self._saves.amend(launch=replace(self._before, world=self._launch.world))
+
+
+def _how_to_train_anew() -> str:
+    return f"To train anew, use another {'job=NAME in RAFTKV_ADOPT' if JOB_NAMING in os.environ else '--rdzv-id'} and another folder"
 
 
 def _hyperparameters(optimizer: Optimizer) -> dict[str, str]:

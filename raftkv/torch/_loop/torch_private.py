@@ -14,11 +14,9 @@ from torch import Tensor
 from torch.distributed import distributed_c10d as c10d
 from torch.optim import Optimizer
 
-from raftkv._torch_version import OLDEST
-from raftkv.torch._loop.libraries import Library
+from raftkv.torch._libraries import TORCH
 from raftkv.torch._loop.patching import is_older, replaced
 
-TORCH = Library("torch", str(torch.__version__), ".".join(map(str, OLDEST)), "2.13")
 _CPU_BACKENDS: WeakKeyDictionary[Any, Any] = WeakKeyDictionary()
 """By group; see `end_without_deadlock`."""
 

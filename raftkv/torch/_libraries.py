@@ -8,6 +8,9 @@ from operator import attrgetter
 from pkgutil import resolve_name
 from typing import NamedTuple
 
+import torch
+
+from raftkv._torch_version import OLDEST
 from raftkv.errors import ConfigError
 from raftkv.log_line import log_line
 
@@ -47,6 +50,9 @@ class Library(NamedTuple):
     @property
     def _advice(self) -> str:
         return f"The tested versions are {self.oldest} to {self.newest_tested}: install one of those, or upgrade raftkv"
+
+
+TORCH = Library("torch", str(torch.__version__), ".".join(map(str, OLDEST)), "2.13")
 
 
 def _major(version: str) -> int:

@@ -1,0 +1,285 @@
+"""The handler of an adopted launch, where it differs from that of `--rdzv-backend raftkv`.
+
+event                            that backend                            here
+workers start                    they get a replicated store             torch's own, a new one in each round, on rank 0
+a round ends                     the next one forms                      without restarts, the job fails
+another node's worker fails it   the workers have shutdown_timeout       they go on, as under torch
+the job pauses                   exit code 0                             exit code 1
+the master ends                  -                                       the other agents fail
+"""
+
+import asyncio
+import os
+import shlex
+from collections.abc import Mapping
+from contextlib import ExitStack, suppress
+from typing import NoReturn
+
+from torch.distributed import TCPStore
+from torch.distributed.elastic.rendezvous import (
+    RendezvousClosedError,
+    RendezvousError,
+    RendezvousInfo,
+    RendezvousParameters,
+    RendezvousStateError,
+    RendezvousStoreInfo,
+)
+
+from raftkv._torchrun import ADOPT, Creator, decline
+from raftkv.client import Client, Round
+from raftkv.client.environment import Access
+from raftkv.client.jobs.agent import NodeAgent
+from raftkv.client.jobs.participant import DEFAULT_TTL_S, Participant, channel_of
+from raftkv.client.jobs.worker import JOB_NAMING
+from raftkv.client.loop_thread import run_on_loop
+from raftkv.client.transport.endpoint import parse_endpoint
+from raftkv.embed.settings import SECRET
+from raftkv.errors import ClientClosedError, ConfigError, JobClosedError, RaftKVError, RoundOverError
+from raftkv.job_account import printable
+from raftkv.log_line import log_line
+from raftkv.pb import rendezvous as pb
+from raftkv.round_end.compat import end_of
+from raftkv.round_end.record import FAILURES
+from raftkv.torch._adopt.handshake import POLL_S, Adoption, Declined, Handshake, serve_store
+from raftkv.torch._adopt.launch import Launch
+from raftkv.torch._adopt.master import REACH_S, master_ended
+from raftkv.torch._launch.agent import State
+from raftkv.torch._launch.exits import Exits, Outcome
+from raftkv.torch._launch.handler import RaftkvRendezvous
+from raftkv.torch._launch.launcher import calling_agent, calling_config, without_traceback
+from raftkv.torch._launch.ranks import ExchangeStore
+from raftkv.torch._libraries import TORCH
+from raftkv.torch.store import Store
+
+AGENTS = "/raftkv/adopt/agents/"
+"""A key for each agent, on its lease."""
+STORE_ADDRESS = "raftkv/adopt/store"
+LINGER_S = 5.0
+"""How long the master's member outlives a failure. A scheduler may wait for this agent's exit to end the other nodes."""
+LINGER_AFTER_SUCCESS_S = 300.0
+"""The same after a success or during a planned stop: the timeout of torch's exit barrier."""
+_ELASTIC = "torch.distributed.elastic"
+PRIVATE_NAMES = (
+    f"{_ELASTIC}.rendezvous.utils:_matches_machine_hostname",
+    *(
+        f"{_ELASTIC}.agent.server.api:SimpleElasticAgent.{name}"
+        for name in (
+            "_assign_worker_ranks",
+            "_exit_barrier",
+            "_monitor_workers",
+            "_shutdown",
+            "_start_workers",
+            "_stop_workers",
+        )
+    ),
+)
+
+
+def create_handler(command: RendezvousParameters, variable: str, create_native: Creator) -> object:
+    """Blocks until the agents have agreed. Raises ConfigError for a bad option in the variable, and torch's errors."""
+    config = calling_config()
+    try:
+        launch = Launch(command, variable, 0 if config is None else config.max_restarts)
+    except ConfigError as error:
+        raise without_traceback(error) from None
+    try:
+        TORCH.require(PRIVATE_NAMES)
+        obstacle = "torch's launcher has not started it" if config is None else launch.obstacle()
+    except ConfigError as error:
+        obstacle = str(error)
+    if obstacle:
+        return decline(command, create_native, obstacle)
+    handshake = Handshake(launch)
+    with ExitStack() as resources:
+        try:
+            return AdoptedRendezvous(handshake, handshake.run(resources), resources)
+        except Declined as declined:
+            reason = printable(str(declined))
+        except RendezvousError as error:
+            handshake.store = None
+            raise without_traceback(error) from None
+    return decline(command, create_native, reason, handshake.store)
+
+
+class AdoptedRendezvous(RaftkvRendezvous):
+    """For one agent. It takes over `resources`."""
+
+    def __init__(self, handshake: Handshake, adoption: Adoption, resources: ExitStack) -> None:
+        self._launch = launch = handshake.launch
+        super().__init__(launch.on_raftkv(adoption.job, adoption.access.endpoints, adoption.slot), adoption.access)
+        self._exits = Exits(self._options, paused_code=1)
+        self._diagnosis.has_master_addr = True
+        self._handshake = handshake
+        self._workers_store: TCPStore | None = None
+        """On rank 0 of c10d. Under the static backend, the workers use that of the handshake."""
+        self._store_address = RendezvousStoreInfo("", 0)
+        self._has_started = False
+        self._has_announced_failure = False
+        self._master_has_ended = False
+        self._watching: asyncio.Task[None] | None = None
+        self._resources = resources.pop_all()
+        self._resources.callback(_restore_variables, dict(os.environ))
+        if handshake.is_master:
+            self._resources.callback(lambda: run_on_loop(self._wait_for_other_agents()))
+        del os.environ[ADOPT]
+        os.environ[JOB_NAMING] = "given" if launch.options.text("job") else "generated"
+        log_line(_announcement(launch, adoption))
+        if launch.ignored:
+            log_line(f"WARNING: --rdzv-conf: {', '.join(launch.ignored)}: unknown or invalid, so without an effect")
+
+    def get_backend(self) -> str:
+        return str(self._launch.command.backend)
+
+    def get_run_id(self) -> str:
+        return str(self._launch.command.run_id)
+
+    def next_rendezvous(self) -> RendezvousInfo:
+        if self._hooks is None and (agent := calling_agent()) is not None:
+            agent.get_worker_group().spec.max_restarts = agent._remaining_restarts = self._launch.restarts  # noqa: SLF001
+        joined = super().next_rendezvous()
+        if self._has_started:
+            log_line("restarting the workers: the script runs from its top, and must load its own checkpoint")
+        self._has_started = True
+        return RendezvousInfo(joined.store, joined.rank, joined.world_size, self._store_address)
+
+    def num_nodes_waiting(self) -> int:
+        if self._master_has_ended and not (self._launch.is_static and self._lets_workers_finish()):
+            return 1
+        return super().num_nodes_waiting()
+
+    # --- rounds
+
+    def _next_round(self) -> Round:
+        agent = self._membership.joined()
+        status = self._membership.status
+        if self._has_started and status is not None:
+            if status.paused or status.preempted:
+                self._leave()
+                self._exits.exit(Outcome.PREEMPTED, f"raftkv: job {status.job} has not finished: {printable(status.reason)}")
+                self._end()
+            if not self._launch.restarts or self.is_closed():
+                self._end()
+        try:
+            agent.run(self._register(agent.value.client, agent.value.participant))
+            return super()._next_round()
+        except ClientClosedError:
+            self._end()
+
+    def _prepare_round(self, store: Store, world: Round, participant: Participant) -> bool:
+        """All earlier workers have ended by now, so none can write to the new store."""
+        if self._launch.is_static and world.rank != self._launch.node_rank:
+            raise without_traceback(RendezvousStateError("two nodes have the same --node-rank: give each its own"))
+        if world.rank == 0:
+            store.set(STORE_ADDRESS, self._serve_workers())
+        try:
+            host, _, port = ExchangeStore(store, world.token, participant).get(STORE_ADDRESS).decode().rpartition(":")
+        except RoundOverError:
+            return False
+        self._store_address = RendezvousStoreInfo(host, int(port))
+        return super()._prepare_round(store, world, participant)
+
+    def _serve_workers(self) -> str:
+        if not self._launch.is_static:
+            self._workers_store = serve_store(0)
+            return f"{self._handshake.own.address}:{self._workers_store.port}"
+        if self._has_started:
+            self._handshake.renew_store()
+        assert self._handshake.store is not None
+        return f"{self._launch.host}:{self._handshake.store.port}"
+
+    def _lets_workers_finish(self) -> bool:
+        """They may be in their final save. A lost agent ends them."""
+        status, hooks = self._membership.status, self._hooks
+        if hooks is None or hooks.state is not State.RUNNING or status is None or status.outcome != pb.FAILED:
+            return False
+        participant = self._membership.joined().value.participant
+        is_of_this_round = participant.round is not None and participant.round.number == status.round
+        if status.exit_code or end_of(status).kind not in FAILURES or not is_of_this_round:
+            return False
+        if self._options["shutdown_timeout"] is not None:
+            return super()._lets_workers_finish()
+        if not self._has_announced_failure:
+            self._has_announced_failure = True
+            log_line(f"{printable(status.reason)}. The workers of this node go on until they end")
+            self._diagnosis.examine(participant)
+        return True
+
+    # --- the end
+
+    def _finish(self, node: NodeAgent) -> bool:
+        if not self.is_closed():
+            with suppress(ClientClosedError):
+                return super()._finish(node)
+        return node.participant.status is not None and node.participant.status.outcome == pb.SUCCEEDED
+
+    def _after_close(self, error: JobClosedError) -> NoReturn:  # noqa: ARG002
+        self._end()
+
+    def _end(self) -> NoReturn:
+        """In place of another round."""
+        status, job = self._membership.status or pb.JobStatus(), self._job
+        if status.outcome == pb.SUCCEEDED:
+            self._exits.check_own_run(status, "has succeeded")
+            self._exits.exit(Outcome.OTHERS_SUCCEEDED, f"raftkv: job {job} has succeeded without this node")
+        if self.is_closed() or self._membership.has_left:
+            text = f"job {job} has ended: {status.reason}"
+        elif self._master_has_ended:
+            text = f"job {job} has lost its master at {self._launch.host}, without which it cannot continue"
+        else:
+            text = f"{status.reason or 'the round has ended'}. Restarts are off: to allow them, add restarts=N to {ADOPT}"
+        raise without_traceback(RendezvousClosedError(printable(text))) from None
+
+    def _leave(self, *, unknown: bool = False) -> None:
+        self._handshake.store = self._workers_store = None  # the agents of the next launch must not find this one
+        with self._resources:
+            super()._leave(unknown=unknown)
+
+    async def _register(self, client: Client, participant: Participant) -> None:
+        channel = channel_of(participant)
+        channel.leave_timeout_s = DEFAULT_TTL_S
+        if self._watching is None and not self._handshake.is_master:
+            self._watching = asyncio.get_running_loop().create_task(self._watch_master(client), name="watch of the master")
+            self._resources.callback(asyncio.get_running_loop().call_soon_threadsafe, self._watching.cancel)
+        with suppress(RaftKVError):
+            await client.put(AGENTS + participant.node, "", lease=channel.lease_id, timeout=REACH_S)
+
+    async def _watch_master(self, client: Client) -> None:
+        member = parse_endpoint(self._membership.access.endpoints, tls=False)
+        await master_ended(self._launch.host, self._launch.port, member.port, self._options["ttl"])
+        self._master_has_ended = True
+        await client.close()  # ends all waits for the cluster
+
+    async def _wait_for_other_agents(self) -> None:
+        """They need the member to learn the outcome, and to complete a save."""
+        last, access = self._membership.status or pb.JobStatus(), self._membership.access
+        is_orderly = last.outcome == pb.SUCCEEDED or last.preemption.stopping
+        with suppress(RaftKVError, TimeoutError):
+            async with asyncio.timeout(LINGER_AFTER_SUCCESS_S if is_orderly else LINGER_S):
+                async with Client(access.endpoints, tls=access.tls) as client:
+                    while (await client.range(AGENTS, prefix=True, count_only=True)).count:
+                        status = await client.rendezvous(self._job).status()
+                        if status.token > last.token or (status.phase == pb.GATHERING and status.ready and not status.awaited):
+                            return  # they only wait for another round
+                        await asyncio.sleep(POLL_S)
+
+
+def _announcement(launch: Launch, adoption: Adoption) -> str:
+    restarts = f"restarts={launch.restarts}" if launch.restarts else "no restarts"
+    text = f"adopted this {launch.command.backend} launch (experimental; {restarts}). "
+    if launch.max_nodes > 1 and adoption.access.tls is None:
+        text += f"WARNING: every host that reaches its member can read and change the job: set {SECRET}. "
+    return f"{text}Inspect it with: {_inspection(adoption.access, adoption.job)}"
+
+
+def _inspection(access: Access, job: str) -> str:
+    flags = [f"--{name.removeprefix('RAFTKV_').lower()}={value}" for name, value in access.environment().items()]
+    return shlex.join(["raftkv", *flags, "job", "show", job])
+
+
+def _restore_variables(before: Mapping[str, str]) -> None:
+    """The handler has exported the job for its workers, and a program may launch another one."""
+    for name in {*before, *os.environ}:
+        if name.startswith("RAFTKV_"):
+            os.environ.pop(name, None)
+            if name in before:
+                os.environ[name] = before[name]

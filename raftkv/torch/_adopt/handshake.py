@@ -1,0 +1,244 @@
+"""The agents agree that all of them adopt a launch, or that none does. They use the store that torch would open at the command's port.
+
+    (no state) -> GATHERING -> OFFERED -> ADOPTED
+         '------------'-----------'-----> DECLINED
+
+    GATHERING    the master waits for the arrivals of min_nodes agents
+    OFFERED      its member runs, and it waits until as many agents have reached that
+    DECLINED     torch's own handlers take over the same store
+
+Each transition is a compare-and-set. Any agent may decline, and an agent without raftkv does so by writing torch's keys.
+"""
+
+import json
+import math
+import os
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from datetime import timedelta
+from enum import StrEnum, auto
+from typing import NamedTuple
+
+from torch.distributed import DistError, TCPStore
+from torch.distributed.elastic.rendezvous import RendezvousConnectionError, RendezvousTimeoutError, utils
+
+from raftkv._torchrun import ADOPT
+from raftkv.client.environment import Access
+from raftkv.client.jobs.waiting import FIRST_S
+from raftkv.clock import SystemClock
+from raftkv.embed.settings import SECRET
+from raftkv.errors import RaftKVError
+from raftkv.log_line import log_line
+from raftkv.torch._adopt.launch import Launch
+from raftkv.torch._adopt.master import Offer, reach_member, start_member
+
+POLL_S = 0.05
+STATE_S = 2.0
+"""A master that adopts sets the state as soon as its store is open. After this time, it counts as one that does not."""
+C10D_STATE = "torch.rendezvous."
+"""With the run id: the key that an agent of c10d creates first."""
+MISSING = f"{ADOPT} or the package raftkv may be missing on"
+CLOCK = SystemClock()
+
+
+class Phase(StrEnum):
+    """See the head of this module."""
+
+    GATHERING = auto()
+    OFFERED = auto()
+    ADOPTED = auto()
+    DECLINED = auto()
+
+
+class Arrival(NamedTuple):
+    """An agent. c10d orders its ranks by the first two fields."""
+
+    address: str
+    pid: int
+    master: str
+    """As its command spells it."""
+    settings: str
+    """What all agents must have in common."""
+
+
+class Adoption(NamedTuple):
+    """The result for one agent."""
+
+    job: str
+    access: Access
+    slot: int
+
+
+class Declined(Exception):  # noqa: N818 (no error)
+    """The launch runs on torch's backend. The argument is the reason."""
+
+
+class Handshake:
+    """For one agent."""
+
+    def __init__(self, launch: Launch) -> None:
+        self.launch = launch
+        self.is_master = False
+        self.store: TCPStore | None = None
+        """At the command's port. On the master, that closes with the last reference."""
+        self._keys = [f"raftkv/adopt/{launch.command.run_id}/{name}" for name in ("state", "arrivals", "reached")]
+        self._state_key, self._arrivals_key, self._reached_key = self._keys
+        self._c10d_key = C10D_STATE + launch.command.run_id
+        self._state = ""
+        """As it was last read: a phase, and the offer or the reason."""
+        self._awaited = f"the master at {launch.host}:{launch.port}"
+        self._deadline = math.inf
+        settings = f"{launch.settings.SerializeToString(deterministic=True).hex()} {SECRET in os.environ}"
+        self.own = Arrival(launch.command.local_addr or socket.getfqdn(), os.getpid(), launch.host, settings)
+
+    def run(self, resources: ExitStack) -> Adoption:
+        """Blocks. `resources` gets the member and the certificates. Raises Declined, and torch's errors where its backend would."""
+        try:
+            with self._explained():
+                self._open()
+                self._deadline = CLOCK.now() + self.launch.options["join_timeout"]
+                try:
+                    access = self._lead(resources) if self.is_master else self._follow(resources)
+                except (RaftKVError, OSError, ImportError, ValueError) as error:
+                    self._decline(f"on {self.own.address}: {error}")
+                    raise RendezvousConnectionError(f"the other agents have adopted this launch, but {error}") from None
+                return Adoption(self._offer().job, access, self._slot())
+        except DistError as error:
+            reason = str(error).partition("\n")[0]
+            raise RendezvousConnectionError(f"no store at {self.launch.host}:{self.launch.port}: {reason}") from None
+
+    def renew_store(self) -> None:
+        """On the master: replaces the store by one without the keys of earlier workers."""
+        port, self.store = self._store.port, None
+        self.store = serve_store(port)
+        self.store.set(self._state_key, self._state)
+
+    # --- the two roles
+
+    def _open(self) -> None:
+        """Finds the master by torch's rule. Under c10d, the first of several agents on its machine takes the port."""
+        launch = self.launch
+        stated = launch.node_rank == 0 if launch.is_static else launch.command.get_as_bool("is_host")
+        if stated or (stated is None and utils._matches_machine_hostname(launch.host)):  # noqa: SLF001 (checked by the handler)
+            try:
+                self.store, self.is_master = serve_store(launch.port), True
+            except RuntimeError:
+                if stated:
+                    raise Declined(f"port {launch.port} is not available") from None
+        if not self.is_master:
+            self.store = TCPStore(launch.host, launch.port, timeout=timedelta(seconds=launch.store_timeout_s))
+
+    def _lead(self, resources: ExitStack) -> Access:
+        self._arrive()
+        self._store.add(self._reached_key, 1)
+        self._advance(Phase.GATHERING)
+        self._until(lambda: self._has_enough(len(self._arrivals())))
+        arrivals = self._arrivals()
+        if other := next((each for each in arrivals if each.settings != self.own.settings), None):
+            self._decline(f"{other.address} differs from the master in --nnodes, in a job option, or in having {SECRET}")
+        offer, access = start_member(self.launch, {each.master for each in arrivals}, resources)
+        self._advance(Phase.OFFERED, json.dumps(offer))
+        self._until(lambda: self._has_enough(self._store.add(self._reached_key, 0)))
+        self._advance(Phase.ADOPTED, json.dumps(offer))
+        if not self.launch.is_static:  # a late agent of c10d fails on this state, instead of forming a second world
+            self._store.set(self._c10d_key, "x")
+        return access
+
+    def _follow(self, resources: ExitStack) -> Access:
+        given_up_at = CLOCK.now() + STATE_S
+        self._until(lambda: bool(self._state) or CLOCK.now() > given_up_at)
+        if not self._state:
+            self._advance(Phase.DECLINED, f"the store at the command's port serves another job, or {MISSING} the master")
+        self._arrive()
+        self._awaited = f"all of {self.launch.min_nodes} nodes"
+        self._until(lambda: self._phase != Phase.GATHERING)
+        access = reach_member(self.launch, self._offer(), resources)
+        self._store.add(self._reached_key, 1)
+        self._until(lambda: self._phase == Phase.ADOPTED)
+        return access
+
+    def _has_enough(self, agents: int) -> bool:
+        if self._store.num_keys() > len(self._keys) if self.launch.is_static else self._store.check([self._c10d_key]):
+            self._decline(f"another agent does not adopt it: {MISSING} its node")
+        needed = self.launch.min_nodes
+        self._awaited = f"{needed - agents} of {needed} nodes"
+        return agents >= needed
+
+    def _slot(self) -> int:
+        if self.launch.is_static:
+            return self.launch.node_rank + 1
+        return sorted(self._arrivals()).index(self.own) + 1 if self.launch.min_nodes == self.launch.max_nodes else 0
+
+    # --- the keys
+
+    @property
+    def _store(self) -> TCPStore:
+        assert self.store is not None, "it is open"
+        return self.store
+
+    @property
+    def _phase(self) -> str:
+        return self._state.partition(" ")[0]
+
+    def _offer(self) -> Offer:
+        return Offer(*json.loads(self._state.partition(" ")[2]))
+
+    def _arrive(self) -> None:
+        self._store.append(self._arrivals_key, f"{json.dumps(self.own)}\n")  # type: ignore[attr-defined, unused-ignore]
+
+    def _arrivals(self) -> list[Arrival]:
+        return [Arrival(*json.loads(line)) for line in self._store.get(self._arrivals_key).splitlines()]
+
+    def _advance(self, phase: Phase, detail: str = "") -> None:
+        """No-op if another agent has changed the state since it was read."""
+        self._take(self._store.compare_set(self._state_key, self._state, f"{phase} {detail}"))
+
+    def _decline(self, reason: str) -> None:
+        """Raises Declined, unless the launch is already adopted."""
+        while self._phase != Phase.ADOPTED:
+            self._advance(Phase.DECLINED, reason)
+
+    def _take(self, state: bytes) -> None:
+        self._state = state.decode()
+        if self._phase == Phase.DECLINED:
+            raise Declined(self._state.partition(" ")[2])
+
+    # --- waiting
+
+    def _until(self, condition: Callable[[], bool]) -> None:
+        """Polls, because no signal interrupts a wait in the store."""
+        while True:
+            if self._state or self._store.check([self._state_key]):
+                self._take(self._store.get(self._state_key))
+            if condition():
+                return
+            if CLOCK.now() > self._deadline:
+                raise RendezvousTimeoutError(f"timed out after {self.launch.options['join_timeout']:g} s, {self._account()}")
+            time.sleep(POLL_S)
+
+    def _account(self) -> str:
+        return f"waiting for {self._awaited}. An agent may not have started, or {MISSING} another node"
+
+    @contextmanager
+    def _explained(self) -> Iterator[None]:
+        done = threading.Event()
+
+        def keep_printing() -> None:
+            interval_s = FIRST_S
+            while not done.wait(interval_s):
+                log_line(f"still {self._account()}")
+                interval_s *= 2
+
+        threading.Thread(target=keep_printing, name="raftkv handshake", daemon=True).start()
+        try:
+            yield
+        finally:
+            done.set()
+
+
+def serve_store(port: int) -> TCPStore:
+    """Torch's own server, on all addresses. Another store of this process at the same port shares it. Raises RuntimeError."""
+    return TCPStore("localhost", port, is_master=True, multi_tenant=True)

@@ -1,0 +1,253 @@
+"""How an adopted launch starts and ends when something goes wrong."""
+
+import os
+import shlex
+import signal
+import socket
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from raftkv.embed.process import RAFTKV
+from tests.torch.adoption import C10D, STATIC, outcome
+from tests.torch.agents import descendants
+from tests.torch.recipes import write_stoppable_program
+
+exhaustive = pytest.mark.exhaustive
+both_backends = pytest.mark.parametrize("form", [STATIC, C10D], ids=["static", "c10d"])
+SUCCESS = "0/2 exit 0; 1/2 exit 0"
+SECRET = {"RAFTKV_EMBED_SECRET": "sixteen letters!"}
+WITH_STEPS = """
+import torch
+from raftkv.torch import checkpoint
+for step in checkpoint.steps({"model": torch.nn.Linear(1, 1)}, "saves", total=int(__import__("os").environ["STEPS"]), every=1):
+    print(f"trained {step}.")
+"""
+TWICE = """
+import os, sys
+from torch.distributed import run
+before = {name: value for name, value in os.environ.items() if name.startswith("RAFTKV_")}
+for _ in range(2):
+    run.main(sys.argv[1:])
+    assert before == {name: value for name, value in os.environ.items() if name.startswith("RAFTKV_")}
+"""
+
+
+def inspection(node):
+    return [*RAFTKV, *shlex.split(node.until_said("Inspect it with: raftkv (.*)"))]
+
+
+def test_c10d_launch_keeps_its_ranks_and_fails_without_its_master(unchanged):
+    master, other = unchanged.running(C10D)
+    master.process.kill()
+    assert outcome([master, other]) == "0/2 exit -9; 1/2 exit 1"
+    assert other.said("has lost its master")
+    unchanged.check_clean()
+
+
+@exhaustive
+@both_backends
+@pytest.mark.parametrize("sent", [signal.SIGTERM, signal.SIGKILL], ids=lambda each: each.name)
+@pytest.mark.parametrize("victims", [(0,), (1,), (0, 1)], ids=str)
+def test_without_restarts_a_lost_agent_fails_all_and_no_worker_starts_twice(unchanged, form, sent, victims):
+    both = unchanged.running(form)
+    for each in victims:
+        both[each].send_signal(sent)
+    codes = [-9 if each in victims and sent == signal.SIGKILL else 1 for each in range(2)]
+    assert outcome(both) == f"0/2 exit {codes[0]}; 1/2 exit {codes[1]}"
+    unchanged.check_clean()
+
+
+@exhaustive
+@both_backends
+def test_with_restarts_a_lost_agent_is_replaced_but_the_master_is_not(unchanged, form):
+    master, other = unchanged.running(form, "restarts=3")
+    for number in (2, 3):
+        other.kill()
+        other = unchanged.start(form, 1, "restarts=3", "await end")
+        master.until_ran(number)
+        other.until_ran()
+    master.process.terminate()
+    assert outcome([master, other]) == "0/2 0/2 0/2 exit 1; 1/2 exit 1"
+
+
+@exhaustive
+@pytest.mark.parametrize("paused", ["an agent", "the master's agent", "the master's machine"])
+def test_pause_of_20_seconds_ends_nothing(unchanged, paused):
+    both = unchanged.running(STATIC)
+    pids = [both[paused == "an agent"].pid, *(unchanged.members() if "machine" in paused else ())]
+    for sent, seconds in ((signal.SIGSTOP, 20), (signal.SIGCONT, 5)):
+        for pid in pids:
+            os.kill(pid, sent)
+        assert not both[1].ended_within(seconds)
+    unchanged.touch("end")
+    assert outcome(both) == SUCCESS
+
+
+@exhaustive
+def test_member_ignores_a_schedulers_signal_and_returns_after_a_kill(unchanged):
+    both = unchanged.running(STATIC)
+    (member,) = unchanged.members()
+    os.kill(member, signal.SIGTERM)
+    subprocess.run(inspection(both[0]), check=True)
+    assert unchanged.members() == [member]
+    os.kill(member, signal.SIGKILL)
+    unchanged.touch("end")
+    assert outcome(both) == SUCCESS
+
+
+@exhaustive
+@pytest.mark.parametrize("failing", [0, 1])
+def test_final_save_outlasts_the_failure_of_another_node(unchanged, failing):
+    work = f"await fail; [ $RANK = {failing} ] && exit 3; await end; note saved"
+    both = unchanged.running(STATIC, work=work, TORCH_ELASTIC_SHUTDOWN_TIMEOUT="1")
+    unchanged.touch("fail")
+    assert both[failing].wait() == 1
+    assert not both[1 - failing].ended_within(5)
+    unchanged.touch("end")
+    assert outcome([both[1 - failing]]) == f"{1 - failing}/2 saved exit 1"
+    assert all(each.said(f"first cause.*rank {failing} .*exit code 3") for each in both)
+
+
+@exhaustive
+@pytest.mark.parametrize("notice", ["signal", "command"])
+def test_planned_stop_saves_and_is_no_success(unchanged, notice):
+    write_stoppable_program(unchanged.folder)
+    both = unchanged.both(STATIC, program="train.py")
+    for each in both:
+        each.until_said("begins")
+    subprocess.run(inspection(both[0]), check=True)
+    if notice == "command":
+        subprocess.run([word.replace("show", "preempt") for word in inspection(both[0])], check=True)
+    for each in both if notice == "signal" else ():
+        each.process.terminate()
+    assert [(each.wait(), len(each.said("saved step")), len(each.said("begins"))) for each in both] == [(1, 1, 1)] * 2
+
+
+@exhaustive
+@both_backends
+def test_launch_after_a_kill_of_everything_is_a_new_job(unchanged, form):
+    first = unchanged.running(form)
+    for each in first:
+        for pid in [each.pid, *descendants(each.pid)]:
+            subprocess.run(["kill", "-STOP", str(pid)], check=False)
+        each.kill()
+    assert list(unchanged.folder.glob("raftkv-embed-*/*"))
+    second = unchanged.both(form, program="--no-python ./train --lr 2")
+    assert outcome(second) == SUCCESS
+    assert first[0].job() != second[0].job() == second[1].job()
+    unchanged.check_clean()
+
+
+@exhaustive
+def test_jobs_at_neighbouring_ports_both_run(unchanged):
+    first = unchanged.running(STATIC)
+    unchanged.port += 1
+    second = unchanged.running(STATIC)
+    assert len(unchanged.members()) == 2
+    unchanged.touch("end")
+    assert outcome(first) == outcome(second) == SUCCESS
+
+
+@exhaustive
+def test_second_job_at_the_same_c10d_port_runs_as_before(unchanged):
+    form = "--rdzv_backend c10d --rdzv_endpoint localhost:{port} --rdzv_id job{rank}"
+    first = unchanged.start(form, 0, work="await end")
+    first.until_ran()
+    second = unchanged.start(form, 1)
+    assert outcome([second]) == "0/1 exit 0"
+    assert second.said("declined.*another job")
+    unchanged.touch("end")
+    assert outcome([first]) == "0/1 exit 0"
+
+
+@exhaustive
+@both_backends
+@pytest.mark.parametrize("without", [0, 1])
+def test_launch_runs_as_before_if_one_node_lacks_the_variable(unchanged, form, without):
+    both = [unchanged.start(form, rank, "" if rank == without else "1", 'note "$RAFTKV_ADOPT$RAFTKV_JOB"') for rank in range(2)]
+    assert outcome(both) == SUCCESS
+    assert len(both[1 - without].said("declined.*RAFTKV_ADOPT or the package raftkv may be missing")) == 1
+
+
+@exhaustive
+@both_backends
+@pytest.mark.parametrize("obstacle", ["port", "another secret", "one secret"])
+def test_launch_runs_as_before_if_a_node_cannot_use_the_member(unchanged, form, obstacle):
+    port = unchanged.ports.take()
+    secrets = {"port": [{}, {}], "another secret": [SECRET, dict.fromkeys(SECRET, 16 * "x")], "one secret": [SECRET, {}]}
+    with socket.create_server(("127.0.0.1", port if obstacle == "port" else 0)):
+        both = [unchanged.start(form, rank, f"port={port}", **secrets[obstacle][rank]) for rank in range(2)]
+        assert outcome(both) == SUCCESS
+    assert all(each.said(f"declined.*{'SECRET' if obstacle == 'one secret' else port}") for each in both)
+    unchanged.check_clean()
+
+
+@exhaustive
+def test_secret_protects_a_master_that_the_nodes_spell_differently(unchanged):
+    both = unchanged.running(STATIC.replace("127.0.0.1", "{address}"), **SECRET)
+    for each in both:
+        assert each.job() in subprocess.check_output(inspection(each), text=True)
+        assert not each.said("WARNING")
+    stranger = [word for word in inspection(both[0]) if not word.startswith(("--cert", "--key"))]
+    assert subprocess.run(stranger, check=False).returncode
+    unchanged.touch("end")
+    assert outcome(both) == SUCCESS
+    unchanged.check_clean()
+
+
+@exhaustive
+def test_member_of_one_node_binds_only_loopback(unchanged):
+    node = unchanged.start("--standalone", 0, work="await end")
+    node.until_ran()
+    port = int(node.until_said(r"--endpoints=127.0.0.1:(\d+)"))
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection(("127.0.0.2", port))
+    assert len(node.said("raftkv: ")) == 1
+    assert not node.said("WARNING")
+
+
+@exhaustive
+def test_elastic_launch_grows_and_shrinks(unchanged):
+    form, adopt = C10D.replace("--nnodes 2", "--nnodes 1:2"), "restarts=1,last_call_timeout=0.1"
+    master = unchanged.start(form, 0, adopt, "await end")
+    master.until_ran()
+    assert outcome([unchanged.start(form, 1, "")]) == "exit 1", "an agent of c10d forms no second world"
+    other = unchanged.start(form, 1, adopt, "await end")
+    master.until_ran(2)
+    other.kill()
+    master.until_ran(3)
+    unchanged.touch("end")
+    assert outcome([master]) == "0/1 0/2 0/1 exit 0"
+
+
+@exhaustive
+def test_static_timeout_limits_a_wait_that_names_possible_causes(unchanged):
+    node = unchanged.start(f"{STATIC} --rdzv_conf timeout=11", 0)
+    assert outcome([node]) == "exit 1"
+    assert len(node.said("waiting for 1 of 2 nodes.*RAFTKV_ADOPT or the package raftkv may be missing")) >= 2
+
+
+@exhaustive
+@pytest.mark.parametrize("variables", [{}, {"RAFTKV_USER": "ann"}], ids=["adopted", "declined"])
+def test_program_launches_twice(unchanged, variables):
+    node = unchanged.start("--master_port {port}", 0, launcher=("-c", TWICE), **variables)
+    assert outcome([node]) == "0/1 0/1 exit 0"
+    assert len(node.said("raftkv: declined" if variables else "raftkv: adopted")) == 2
+
+
+@exhaustive
+def test_next_launch_resumes_only_on_request(unchanged):
+    Path(unchanged.folder, "steps.py").write_text(WITH_STEPS)
+
+    def launch(adopt, steps, **variables):
+        node = unchanged.start("--standalone", 0, adopt, program="steps.py", STEPS=str(steps), **variables)
+        assert node.wait() == 0
+        assert bool(node.said("only with RAFTKV_RESUME_FROM=.*job=NAME")) == (adopt == "1")
+        return node.job(), len(node.said(r"trained \d"))
+
+    first, _ = launch("1", 2)
+    assert launch("1", 3)[1] == 3
+    assert launch("1", 3, RAFTKV_RESUME_FROM=first)[1] == 1
+    assert [launch("job=llama", steps) for steps in (2, 3)] == [("llama", 2), ("llama", 1)]
