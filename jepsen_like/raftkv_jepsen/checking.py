@@ -1,21 +1,67 @@
 """Checks a history from a file, which may be meant for another model, be malformed, or have two readings."""
 
 from bisect import bisect_left
+from collections.abc import Callable
 from dataclasses import replace
 
 from raftkv_jepsen.checkers import CHECKERS, CheckRequest
 from raftkv_jepsen.coverage import require_response, skipped_by
+from raftkv_jepsen.custom_model import check_custom, load_model
 from raftkv_jepsen.errors import HistoryError, JepsenError, ModelError
-from raftkv_jepsen.formats import independent
+from raftkv_jepsen.formats import independent, jepsen
 from raftkv_jepsen.history import History
+from raftkv_jepsen.models import MODELS, Model
+from raftkv_jepsen.order import by_time, find_contradiction
 from raftkv_jepsen.verdict import Validity, Verdict
 
 _MALFORMED = (TypeError, ValueError, LookupError, AttributeError)
 """The exceptions of a checker for a nested value of the wrong shape."""
 
 
-def check_history(model: str, request: CheckRequest, *, by_key: bool | None) -> tuple[History, Verdict]:
-    """Returns the history as it was checked, and its verdict. `by_key`: whether it has independent keys; None: detect that.
+def find_model(model: object) -> str | Model:
+    """Returns the name of a built-in model, or an instance of a custom one. Raises ModelError."""
+    if isinstance(model, str) and model in CHECKERS:
+        return model
+    if isinstance(model, str) and ":" in model:
+        model = load_model(model)
+    if not isinstance(model, Model):
+        raise ModelError(f"{model!r} is not an instance of Model, module:Class, or one of {', '.join(sorted(CHECKERS))}")
+    return model.name if type(model) in MODELS.values() else model
+
+
+def check_in_order(model: str | Model, request: CheckRequest, *, by_key: bool | None, warn: Callable[[str], None]) -> Verdict:
+    """Checks the events in their order. Times that contradict it only cause a warning, because the clocks may be skewed.
+
+    Raises:
+        JepsenError: as `_check_by_key`, or the history is a concatenation of logs, and its times give the opposite verdict.
+    """
+    history = request.history
+    found = None if history.has_chosen_order else find_contradiction(history.events)
+    # Jepsen's threads read the clock before they append, so its times go back by up to milliseconds.
+    if found is None or (history.format in jepsen.FORMATS and not found.is_concatenation):
+        return _check_by_key(model, request, by_key=by_key)
+    problem = f"time goes back at {history.lines()[found.position]}"
+    advice = "pass --order time if all times come from one clock, or --order lines if the lines are in real-time order"
+    verdict = _check_by_key(model, request, by_key=by_key)
+    if found.is_concatenation and verdict.validity is not Validity.UNKNOWN:
+        other = _validity_by_time(model, request, by_key=by_key)
+        if other not in {verdict.validity, Validity.UNKNOWN}:
+            raise HistoryError(
+                f"{problem}, as in concatenated logs, and the verdict is {verdict.validity} by lines but {other} by time: {advice}"
+            )
+    warn(f"{problem}, but the verdict follows the order of the lines: {advice}")
+    return verdict
+
+
+def _validity_by_time(model: str | Model, request: CheckRequest, *, by_key: bool | None) -> Validity:
+    try:
+        return _check_by_key(model, replace(request, history=by_time(request.history)), by_key=by_key).validity
+    except JepsenError:
+        return Validity.UNKNOWN
+
+
+def _check_by_key(model: str | Model, request: CheckRequest, *, by_key: bool | None) -> Verdict:
+    """Returns the verdict, with the history as it was checked. `by_key`: whether it has independent keys; None: detect that.
 
     Raises:
         JepsenError: the history is invalid or ambiguous, or not one for this model.
@@ -24,26 +70,28 @@ def check_history(model: str, request: CheckRequest, *, by_key: bool | None) -> 
     is_possible = by_key is None and independent.is_possible(history)
     if by_key or (is_possible and independent.is_certain(history)):
         return _check(model, replace(request, history=independent.split(history)))
-    checked, verdict = _check(model, request)
+    verdict = _check(model, request)
     if is_possible and _differs_by_key(model, request, verdict):
         raise HistoryError(
             "the verdict depends on whether the values are [key value]: pass --independent if so, or else --no-independent"
         )
-    return checked, verdict
+    return verdict
 
 
-def _differs_by_key(model: str, request: CheckRequest, verdict: Verdict) -> bool:
+def _differs_by_key(model: str | Model, request: CheckRequest, verdict: Verdict) -> bool:
     is_wrong = verdict.validity is Validity.VIOLATION
     if not is_wrong and not independent.is_likely(request.history):
         return False
     try:
-        return (check_history(model, request, by_key=True)[1].validity is Validity.VIOLATION) != is_wrong
+        return (_check_by_key(model, request, by_key=True).validity is Validity.VIOLATION) != is_wrong
     except JepsenError:
         return False
 
 
-def _check(model: str, request: CheckRequest) -> tuple[History, Verdict]:
+def _check(model: str | Model, request: CheckRequest) -> Verdict:
     history = request.history
+    if isinstance(model, Model):
+        return replace(check_custom(model, request), history=history)
     skipped = skipped_by(model, history)
     try:
         verdict = CHECKERS[model](request)
@@ -56,7 +104,7 @@ def _check(model: str, request: CheckRequest) -> tuple[History, Verdict]:
         raise HistoryError(f"{place} has a value of the wrong shape ({error!r:.200})") from error
     if verdict.validity is not Validity.VIOLATION:  # the log alone may show one
         require_response(model, history)
-    return replace(history, skipped=[*history.skipped, *skipped]), verdict
+    return replace(verdict, history=replace(history, skipped=[*history.skipped, *skipped]))
 
 
 def _first_malformed(model: str, request: CheckRequest) -> str:

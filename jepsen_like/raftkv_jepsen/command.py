@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable
 from contextlib import nullcontext
 from pathlib import Path
+from typing import Any, Literal
 
 import click
 
@@ -15,13 +16,13 @@ from raftkv.clock import SystemClock
 from raftkv_cli.formats.terminal import echo
 from raftkv_cli.main import exit_on_signals_as_process_1
 from raftkv_cli.options.parameter_types import Seconds
-from raftkv_jepsen import formats, page
 from raftkv_jepsen.benchmark import HEADING, measure
 from raftkv_jepsen.checkers import CHECKERS, CheckRequest
-from raftkv_jepsen.checking import check_history
+from raftkv_jepsen.checking import check_in_order, find_model
 from raftkv_jepsen.errors import HistoryError, JepsenError
 from raftkv_jepsen.history import History, count_operations
 from raftkv_jepsen.linearizability.budget import Budget
+from raftkv_jepsen.testing import load_history, write_report
 from raftkv_jepsen.verdict import Validity, Verdict
 from raftkv_jepsen.workers import worker_pool
 
@@ -34,6 +35,7 @@ CHECK_EXAMPLES = """
 \b
 Examples:
   raftkv-jepsen check history.jsonl --model cas-register --html report.html
+  raftkv-jepsen check client-1.jsonl client-2.jsonl --model counter:Counter
   raftkv-jepsen check history/store.jsonl --model etcd --log history/log.jsonl
 """
 BENCH_EXAMPLES = """
@@ -43,15 +45,31 @@ Example:
 """
 
 
+class ModelName(click.Choice):  # type: ignore[type-arg]  # not generic in click 8.1
+    """The name of a built-in model, or `module:Class`."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        return value if ":" in value else super().convert(value, param, ctx)
+
+
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
 def cli() -> None:
     """Check histories of operations."""
 
 
 @cli.command(epilog=CHECK_EXAMPLES, short_help="Check a recorded history for consistency.")
-@click.argument("file", type=click.Path(path_type=Path))
+@click.argument("files", metavar="FILE...", nargs=-1, required=True, type=click.Path(path_type=Path))
 @click.option(
-    "--model", "-m", required=True, type=click.Choice(sorted(CHECKERS)), help="The model to check the history against."
+    "--model",
+    "-m",
+    required=True,
+    type=ModelName(sorted(CHECKERS)),
+    help="The model to check the history against, or your own as module:Class.",
+)
+@click.option(
+    "--order",
+    type=click.Choice(["lines", "time"]),
+    help="What orders the events. Times must come from one clock.  [default: lines; time for several files]",
 )
 @click.option(
     "--log", "log_file", type=click.Path(path_type=Path), help="The committed log as JSON lines, which settles open operations."
@@ -61,7 +79,9 @@ def cli() -> None:
 )
 @click.option("--max-steps", type=click.IntRange(min=1), help="Stop the search after this many steps of the model.")
 @click.option(
-    "--jobs", type=click.IntRange(min=1), help="Number of processes for histories with many keys.  [default: one per CPU]"
+    "--jobs",
+    type=click.IntRange(min=1),
+    help="Number of processes for histories with many keys.  [default: one per CPU; 1 for your own model]",
 )
 @click.option("--html", type=click.Path(path_type=Path, dir_okay=False), help="Write a report with a time line.")
 @click.option(
@@ -70,7 +90,7 @@ def cli() -> None:
     help="Whether each value is [key value], as with Jepsen's independent keys.  [default: detected]",
 )
 def check(  # noqa: PLR0917  (click passes them by name)
-    file: Path,
+    files: tuple[Path, ...],
     model: str,
     log_file: Path | None,
     timeout: float,
@@ -79,21 +99,28 @@ def check(  # noqa: PLR0917  (click passes them by name)
     html: Path | None,
     *,
     independent: bool | None,
+    order: Literal["lines", "time"] | None,
 ) -> None:
-    """Check the history in FILE: JSON lines, a JSON array, EDN, or a console log of Jepsen."""
+    """Check the history in FILE: JSON lines, a JSON array, EDN, or a console log of Jepsen.
+
+    Several files are merged by time.
+    """
     clock = SystemClock()
     begun = clock.now()
-    history = formats.read(file)
+    found = find_model(model)
+    history = load_history(*files, order=order)
     if not history.operations and not history.events:
-        raise HistoryError("; skipped ".join([f"{file}: no operations", *history.skipped[:1]]))
-    processes = jobs or os.cpu_count() or 1
+        raise HistoryError("; skipped ".join([f"{files[0]}: no operations", *history.skipped[:1]]))
+    cpus = os.cpu_count() if isinstance(found, str) else 1  # a custom model need not be picklable
+    processes = jobs or cpus or 1
     parallel = processes > 1 and len(history.operations) >= MIN_PARALLEL_OPERATIONS
     with worker_pool(processes) if parallel else nullcontext() as executor:
         request = CheckRequest(history, log_file, Budget(max_steps, timeout, clock), executor)
-        history, verdict = check_history(model, request, by_key=independent)
+        verdict = check_in_order(found, request, by_key=independent, warn=lambda text: echo(f"Warning: {text}", err=True))
     if html is not None:
-        html.write_text(page.render(file.name, history, verdict), encoding="utf-8")
-    _show(verdict, history, clock.now() - begun)
+        write_report(verdict, html, title=", ".join(file.name for file in files))
+    assert verdict.history is not None
+    _show(verdict, verdict.history, clock.now() - begun)
     sys.exit(verdict.validity.exit_code)
 
 

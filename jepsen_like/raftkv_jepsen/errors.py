@@ -10,4 +10,4 @@ class HistoryError(JepsenError):
 
 
 class ModelError(JepsenError):
-    """The history has an operation that the model does not support."""
+    """The history has an operation that the model does not support, or a custom model has a bug."""

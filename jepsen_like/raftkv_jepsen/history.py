@@ -50,7 +50,7 @@ UNKNOWN = Unknown()
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """A line of a history. `time` is in seconds since the start of the run; it does not determine the order of the events."""
+    """A line of a history. `time` is in seconds; it determines the order of the events only on request (order.py)."""
 
     type: EventType
     process: Process
@@ -104,6 +104,15 @@ class History:
     """The parts of the files that were not checked, each with the reason."""
     places: list[str] = field(default_factory=list)
     """Of each event in its file, such as "line 3"."""
+    find_lines: Callable[[], dict[str, str]] = field(default=dict, compare=False, repr=False)
+    """Maps places such as "form 2" to their lines. It parses the file again, so only reports and errors call it."""
+    has_chosen_order: bool = False
+    """Whether the user has chosen the order of the events, so that times which contradict it need no warning."""
+
+    def lines(self) -> list[str]:
+        """Returns the line of each event, such as "line 3"."""
+        lines = self.find_lines()
+        return [lines.get(place, place) for place in map(self.place_of, range(len(self.events)))]
 
     def place_of(self, position: int) -> str:
         return self.places[position] if self.places else f"event {position + 1}"
@@ -117,6 +126,8 @@ class FrozenObject(tuple[tuple[str, Any], ...]):
 
 def freeze(value: Any) -> Any:
     """Converts JSON lists to tuples and objects to sorted pairs, so that values are hashable."""
+    if value is None or type(value) is int or type(value) is str:  # most values; saves two slower checks
+        return value
     if isinstance(value, (list, tuple)):
         return value if isinstance(value, FrozenObject) else tuple(freeze(item) for item in value)
     if isinstance(value, dict):

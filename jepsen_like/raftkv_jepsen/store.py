@@ -177,6 +177,12 @@ class Store:
             self._hash = hash((self.revision, self.compacted, frozenset(self.rows.values()), self.leases))
         return self._hash
 
+    def __repr__(self) -> str:
+        """For the report, which shows only the beginning: the keys that changed last come first."""
+        rows = sorted(self.rows.values(), key=lambda row: -row.mod)
+        values = ", ".join(f"{row.key}={row.value}" for row in rows)
+        return f"revision {self.revision}: {{{values}}}, leases {sorted(self.leases)}, compacted {self.compacted}"
+
 
 EMPTY = Store(1, 0, {}, frozenset())
 

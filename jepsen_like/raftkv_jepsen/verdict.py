@@ -3,7 +3,8 @@
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from raftkv_jepsen.history import Operation
+from raftkv_jepsen.history import History, Operation
+from raftkv_jepsen.models.model import Model
 
 
 class Validity(StrEnum):
@@ -51,6 +52,10 @@ class Verdict:
     """The longest linearizable prefix in an order that explains it, if the checker computes one."""
     impossible: Operation | None = None
     """The first operation whose response no order explains."""
+    model: Model | None = field(default=None, compare=False, repr=False)
+    """The model that accepts `prefix`, from which the report computes the states."""
+    history: History | None = field(default=None, compare=False, repr=False)
+    """The history as `check_history` has read it, with the parts that it skipped."""
 
 
 def judged(findings: list[Finding], counts: dict[str, int], rates: dict[str, float] | None = None) -> Verdict:

@@ -37,6 +37,7 @@ MODULES = {
     "raftkv_jepsen.history": ["Operation"],
     "raftkv_jepsen.linearizability": None,
     "raftkv_jepsen.models": None,
+    "raftkv_jepsen.testing": None,
 }
 """The modules that the guides of any release import, and their public names. None: `__all__`."""
 INTEGRATIONS = {

@@ -1,11 +1,14 @@
 """Reads histories. The format is detected from the content."""
 
+import json
 import re
+from collections.abc import Callable, Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from raftkv_jepsen.errors import HistoryError
-from raftkv_jepsen.formats import jepsen
+from raftkv_jepsen.formats import edn, jepsen
 from raftkv_jepsen.history import History, event_from_json, pair, read_events, read_json_array, read_text
 
 __all__ = ["parse", "read"]
@@ -39,13 +42,40 @@ def parse(text: str) -> History:
     if re.match(r'\s*\[\s*\{\s*"', text):
         elements = read_json_array(text)
         if any(map(jepsen.is_json_event, elements)):
-            return jepsen.read_json(elements)
-        return pair(event_from_json(each, number, "element") for number, each in enumerate(elements, 1))
+            return replace(jepsen.read_json(elements), find_lines=partial(_lines, text, "element", _json_offsets))
+        history = pair(event_from_json(each, number, "element") for number, each in enumerate(elements, 1))
+        return replace(history, find_lines=partial(_lines, text, "event", _json_offsets))
     if jepsen.is_console_log(text):
         return jepsen.read_console_log(text)
     if jepsen.is_edn(text):
-        return jepsen.read_edn(text)
+        return replace(jepsen.read_edn(text), find_lines=partial(_lines, text, "form", _edn_offsets))
     raise HistoryError("neither JSON lines, nor EDN, nor a console log of Jepsen")
+
+
+def _lines(text: str, unit: str, offsets: Callable[[str], Iterator[int]]) -> dict[str, str]:
+    lines = {}
+    line, previous = 1, 0
+    for number, offset in enumerate(offsets(text), 1):
+        line += text.count("\n", previous, offset)
+        previous = offset
+        lines[f"{unit} {number}"] = f"line {line}"
+    return lines
+
+
+def _json_offsets(text: str) -> Iterator[int]:
+    decoder = json.JSONDecoder()
+    begin = text.find("{")
+    while begin >= 0:
+        yield begin
+        _, end = decoder.raw_decode(text, begin)
+        begin = text.find("{", end)
+
+
+def _edn_offsets(text: str) -> Iterator[int]:
+    offsets: dict[int, int] = {}
+    for form in edn.read_all(text, offsets):
+        for event in form if isinstance(form, tuple) else [form]:
+            yield offsets[id(event)]
 
 
 def _is_json_lines(text: str) -> bool:

@@ -58,8 +58,8 @@ CLOSING = {"[": "]", "(": ")", "{": "}", "#{": "}"}
 DISCARD = object()
 
 
-def read_all(text: str) -> Iterator[Any]:
-    """Returns all forms at the top level.
+def read_all(text: str, offsets: dict[int, int] | None = None) -> Iterator[Any]:
+    """Returns all forms at the top level. `offsets` gets the position of each collection in the text, by its `id`.
 
     Raises:
         HistoryError: the text is not EDN.
@@ -75,10 +75,10 @@ def read_all(text: str) -> Iterator[Any]:
             if not stack or CLOSING[stack[-1][0]] != token:
                 raise HistoryError(f"line {_line(text, place)}: {token!r} has no opening bracket")
             bracket, outer, begun = stack.pop()
-            if bracket == "{" and len(forms) % 2:
-                raise HistoryError(f"line {_line(text, begun)}: a map has a key without a value")
-            value = _collection(bracket, forms)
+            value = _collection(bracket, forms, text, begun)
             forms = outer
+            if offsets is not None:
+                offsets[id(value)] = begun
         elif kind == "discard":
             forms.append(DISCARD)
             continue
@@ -135,8 +135,10 @@ def _unescape(match: re.Match[str]) -> str:
     return chr(int(code[1:], 16)) if len(code) == 5 else ESCAPES.get(code, code)
 
 
-def _collection(bracket: str, forms: list[Any]) -> Any:
+def _collection(bracket: str, forms: list[Any], text: str, begun: int) -> Any:
     if bracket == "{":
+        if len(forms) % 2:
+            raise HistoryError(f"line {_line(text, begun)}: a map has a key without a value")
         return dict(zip(map(_key, forms[::2]), forms[1::2], strict=True))
     if bracket == "#{":
         return frozenset(map(_key, forms))

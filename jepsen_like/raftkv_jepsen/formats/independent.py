@@ -28,7 +28,7 @@ def split(history: History) -> History:
     for each in history.operations:
         if not _has_key(each):
             raise HistoryError(f"{history.place_of(each.call)}: the value is not [key value]: {each!s:.200}")
-    return jepsen.without_nil_reads(replace(history, operations=list(map(_with_key, history.operations))))
+    return jepsen.without_nil_reads(replace(history, operations=list(map(with_key, history.operations))))
 
 
 def _is_read_of_key(operation: Operation) -> bool:
@@ -52,7 +52,8 @@ def _has_key(operation: Operation) -> bool:
     return operation.f in {"write", "add", "remove", "acquire", "release"} and _is_pair(operation.argument)
 
 
-def _with_key(operation: Operation) -> Operation:
+def with_key(operation: Operation) -> Operation:
+    """Moves the key out of the values of one operation."""
     key, argument = operation.argument if _is_pair(operation.argument) else (None, None)
     returns_key = _is_pair(operation.outcome) and not _returns_without_key(operation)
     answered_key, outcome = operation.outcome if returns_key else (None, operation.outcome)

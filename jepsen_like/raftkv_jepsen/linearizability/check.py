@@ -19,8 +19,8 @@ from raftkv_jepsen.linearizability import unique_writes
 from raftkv_jepsen.linearizability.budget import Budget
 from raftkv_jepsen.linearizability.preparation import prepare
 from raftkv_jepsen.linearizability.search import Search, SearchResult
-from raftkv_jepsen.models.model import WHOLE, Model
-from raftkv_jepsen.models.register import CasRegister
+from raftkv_jepsen.models.model import WHOLE, Model, note_operation
+from raftkv_jepsen.models.register import CasRegister, Register
 from raftkv_jepsen.models.set import SetModel
 from raftkv_jepsen.verdict import Finding, Validity, Verdict, worst
 
@@ -68,7 +68,9 @@ def check_linearizable(
             if result.validity is Validity.UNKNOWN and not budget.spent(result.steps)
         ]
         effort *= GROWTH
-    return _verdict(operations, parts, [results[part.name] for part in parts])
+    verdict = _verdict(operations, parts, [results[part.name] for part in parts])
+    verdict.model = model
+    return verdict
 
 
 def partition(operations: Sequence[Operation], model: Model) -> list[Part]:
@@ -79,15 +81,25 @@ def partition(operations: Sequence[Operation], model: Model) -> list[Part]:
         return [Part(WHOLE, list(operations))]
     by_name: dict[Hashable, list[Operation]] = {}
     for operation in operations:
-        by_name.setdefault(model.part(operation) if partitionable else operation.key, []).append(operation)
+        try:
+            by_name.setdefault(model.part(operation) if partitionable else operation.key, []).append(operation)
+        except Exception as error:
+            note_operation(error, operation)
+            raise
     return [Part(name, members) for name, members in by_name.items()]
 
 
 def check_part(part: Part, model: Model, budget: Budget) -> SearchResult:
     """Checks one part."""
-    if isinstance(model, CasRegister) and unique_writes.applies(part.operations):
+    if _is_plain_register(type(model)) and unique_writes.applies(part.operations):
         return _by_intervals(part, model)
     return Search(prepare(part.operations, model), model, budget).run()
+
+
+def _is_plain_register(model: type[Model]) -> bool:
+    """Comparing intervals never calls the model, so it is wrong for a subclass with other rules, such as another initial value."""
+    has_same_states = model.initial is CasRegister.initial and model.step is CasRegister.step
+    return has_same_states and model.action in {CasRegister.action, Register.action}
 
 
 def _by_intervals(part: Part, model: Model) -> SearchResult:
@@ -97,7 +109,8 @@ def _by_intervals(part: Part, model: Model) -> SearchResult:
     impossible = unique_writes.first_impossible(part.operations)
     valid = [_cut(operation, impossible.end or 0) for operation in part.operations if operation.call < (impossible.end or 0)]
     found = Search(prepare(valid, model), model, Budget(max_steps=EXPLANATION_STEPS)).run()
-    return SearchResult(Validity.VIOLATION, steps + found.steps, found.order, impossible)
+    order = unique_writes.linearization(valid) if found.validity is Validity.UNKNOWN else found.order
+    return SearchResult(Validity.VIOLATION, steps + found.steps, order, impossible)
 
 
 def _cut(operation: Operation, place: int) -> Operation:

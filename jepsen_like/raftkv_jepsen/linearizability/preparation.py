@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from raftkv_jepsen.history import Operation
-from raftkv_jepsen.models.model import Action, Model
+from raftkv_jepsen.models.model import Action, Model, note_operation
 
 NEVER = 1 << 60
 
@@ -76,12 +76,16 @@ def prepare(operations: Sequence[Operation], model: Model) -> PreparedHistory:
     optional: list[tuple[Operation, Action]] = []
     ignored: list[Operation] = []
     for operation in operations:
-        action = model.action(operation)
-        if action is None or (operation.end is None and model.reads(action)):
-            ignored.append(operation)
-        else:
-            (optional if operation.end is None else required).append((operation, action))
-            codes.setdefault(action, len(codes))
+        try:
+            action = model.action(operation)
+            if action is None or (operation.end is None and model.reads(action)):
+                ignored.append(operation)
+            else:
+                (optional if operation.end is None else required).append((operation, action))
+                codes.setdefault(action, len(codes))
+        except Exception as error:
+            note_operation(error, operation)
+            raise
     required.sort(key=lambda pair: pair[0].end or 0)
     ends = [operation.end or 0 for operation, _ in required]
     returns = _required(required, ends, codes, model)
@@ -108,10 +112,14 @@ def _returns_before(ends: list[int], calls: list[int]) -> list[int]:
 def _required(pairs: list[tuple[Operation, Action]], ends: list[int], codes: dict[Action, int], model: Model) -> list[Required]:
     by_call = sorted(range(len(pairs)), key=lambda place: pairs[place][0].call)
     firsts = dict(zip(by_call, _returns_before(ends, [pairs[place][0].call for place in by_call]), strict=True))
-    return [
-        Required(operation, codes[action], model.reads(action), firsts[place], place)
-        for place, (operation, action) in enumerate(pairs)
-    ]
+    required = []
+    for place, (operation, action) in enumerate(pairs):
+        try:
+            required.append(Required(operation, codes[action], model.reads(action), firsts[place], place))
+        except Exception as error:
+            note_operation(error, operation)
+            raise
+    return required
 
 
 def _optional(

@@ -30,7 +30,7 @@ from raftkv_jepsen.linearizability.budget import STEPS_BETWEEN_CLOCK_READS, Budg
 from raftkv_jepsen.linearizability.heuristics import Heuristics
 from raftkv_jepsen.linearizability.preparation import NEVER, PreparedHistory, Required
 from raftkv_jepsen.linearizability.transitions import Transitions
-from raftkv_jepsen.models.model import ANY, Model, Window
+from raftkv_jepsen.models.model import ANY, Model, Window, note_operation
 from raftkv_jepsen.verdict import Validity
 
 Path = tuple[Any, Operation] | None
@@ -124,7 +124,11 @@ class Search:
                     followers = row.get(required.code)
                     if followers is None:
                         self.steps += 1
-                        followers = self._transitions.compute(state, required.code)
+                        try:
+                            followers = self._transitions.compute(state, required.code)
+                        except Exception as error:
+                            note_operation(error, required.operation)
+                            raise
                     if followers:
                         mask |= required.bit
                         path = (path, required.operation)
@@ -164,21 +168,34 @@ class Search:
         then the others.
         """
         returning = self._prepared.returns[configuration.place]
-        if self._finite and not self._can_pass_next_return(configuration, returning):
-            return
-        if self._heuristics.helps:
-            hidden = self._hide(configuration)
-            if hidden is not None:
-                yield from self._best(hidden, returning)
-        if not returning.reads:
-            yield from self._take(configuration, returning)
-        later: list[Configuration] = []
-        for follower in self._others(configuration, returning):
-            if self._transitions.follow(follower.state, returning.code):
-                yield follower
-            else:
-                later.append(follower)
+        try:
+            if self._finite and not self._can_pass_next_return(configuration, returning):
+                return
+            if self._heuristics.helps:
+                hidden = self._hide(configuration)
+                if hidden is not None:
+                    yield from self._best(hidden, returning)
+            if not returning.reads:
+                yield from self._take(configuration, returning)
+            later: list[Configuration] = []
+            for follower in self._others(configuration, returning):
+                if self._transitions.follow(follower.state, returning.code):
+                    yield follower
+                else:
+                    later.append(follower)
+        except Exception as error:
+            self._note_failed_operation(error, configuration)
+            raise
         yield from later
+
+    def _note_failed_operation(self, error: Exception, configuration: Configuration) -> None:
+        """Many operations may share the action on which the model raised. Names the one that the search was placing."""
+        code = self._transitions.failed_code
+        pending = sorted(self._prepared.pending[configuration.place], key=lambda each: configuration.mask & each.bit)
+        candidates = [each.operation for each in pending if each.code == code]
+        candidates += [each.operations[0] for each in self._prepared.optional if each.code == code]
+        if candidates:
+            note_operation(error, candidates[0])
 
     def _hide(self, configuration: Configuration) -> Configuration | None:
         """Returns the configuration after the heuristics have placed unneeded writes; None if there are none."""

@@ -14,6 +14,8 @@ class Transitions:
         self._numbers: dict[State, int] = {}
         self._states: list[State] = []
         self.rows: list[dict[int, tuple[int, ...]]] = []
+        self.failed_code: int | None = None
+        """The action on which the model has raised."""
         self.initial = self.number(model.initial())
 
     def number(self, state: State) -> int:
@@ -27,8 +29,12 @@ class Transitions:
 
     def compute(self, state: int, code: int) -> tuple[int, ...]:
         """Computes the transition with the model and caches it."""
-        followers = self._model.step(self._states[state], self._actions[code])
-        row = self.rows[state][code] = tuple([self.number(follower) for follower in followers])
+        try:
+            followers = self._model.step(self._states[state], self._actions[code])
+            row = self.rows[state][code] = tuple([self.number(follower) for follower in followers])
+        except Exception:
+            self.failed_code = code
+            raise
         return row
 
     def state(self, number: int) -> State:

@@ -60,6 +60,17 @@ def linearizable(operations: Sequence[Operation], until: int = FOREVER) -> bool:
     return not _any_within(sorted(backward), forward)
 
 
+def linearization(operations: Sequence[Operation]) -> list[Operation]:
+    """Returns an order of a linearizable history: the clusters by the beginning of their zones, each with its write first."""
+    clusters = _clusters(operations, FOREVER)
+    assert clusters is not None
+    begins = {cluster.written: min(cluster.first_end, cluster.last_call) for cluster in clusters}
+    writes = [each for each in operations if each.f == "write" and each.call in begins]
+    reads = sorted((each for each in operations if each.f == "read" and each.end is not None), key=lambda each: each.call)
+    by_value = {None: BEFORE_ALL} | {each.argument: begins[each.call] for each in writes}
+    return sorted([*writes, *reads], key=lambda each: by_value[each.argument if each.f == "write" else each.outcome])
+
+
 def _clusters(operations: Sequence[Operation], until: int) -> list[ValueCluster] | None:
     """Groups the operations by value. Returns None if a read returned a value before it was written, or one that was never written."""
     by_value: dict[Any, ValueCluster] = {None: ValueCluster(BEFORE_ALL, BEFORE_ALL, BEFORE_ALL, seen=True)}

@@ -95,6 +95,17 @@ class Model(ABC):
         return None
 
 
+def note_operation(error: Exception, operation: Operation) -> None:
+    """Records the operation on which a model raised. The exception keeps its type, which callers may catch."""
+    error.add_note(f"while checking {operation!s:.200}")
+    vars(error)["_failing_operation"] = operation
+
+
+def failing_operation(error: Exception) -> Operation | None:
+    """Returns the operation of `note_operation`, also from another process."""
+    return vars(error).get("_failing_operation")
+
+
 def unknown_operation(model: Model, operation: Operation) -> ModelError:
     """Returns the error for an unsupported operation."""
     return ModelError(f"model {model.name} does not support {operation}")

@@ -1,0 +1,111 @@
+"""The order of events: by lines, by time, and without a choice."""
+
+import json
+from itertools import permutations
+from random import Random
+
+import pytest
+
+from raftkv_jepsen import formats
+from raftkv_jepsen.command import run
+from raftkv_jepsen.order import by_time
+
+
+def operation(process, f, value, begin, end):
+    return [
+        {"type": "invoke", "process": process, "f": f, "value": value if f == "write" else None, "time": begin},
+        {"type": "ok", "process": process, "f": f, "value": value, "time": end},
+    ]
+
+
+def as_lines(events):
+    return "".join(json.dumps(each) + "\n" for each in events)
+
+
+@pytest.fixture
+def check(tmp_path, capsys):
+    def check(*files, order=None, dump=as_lines):
+        paths = [tmp_path / name for name in "ab"[: len(files)]]
+        for path, events in zip(paths, files, strict=True):
+            path.write_text(dump(events))
+        code = run(["check", *map(str, paths), "-m", "register", *(["--order", order] if order else [])])
+        return code, capsys.readouterr().err
+
+    return check
+
+
+WRITE = operation(1, "write", 1, 0, 1)
+STALE = operation(2, "read", None, 5, 6) + WRITE
+FRESH = operation(2, "read", 1, 5, 6) + WRITE
+
+
+@pytest.mark.parametrize(("events", "by_lines"), [(STALE, 0), (FRESH, 1)])
+def test_a_concatenation_with_two_verdicts_needs_the_option(check, events, by_lines):
+    code, error = check(events)
+    assert code == 2
+    assert "line 3" in error
+    assert "--order time" in error
+    assert check(events, order="lines") == (by_lines, "")
+    assert check(events, order="time") == (1 - by_lines, "")
+
+
+@pytest.mark.parametrize(
+    "events",
+    [
+        STALE + operation(2, "read", 1, 7, 8),
+        operation(2, "write", 2, 5, 6) + WRITE,
+        STALE + operation(3, "read", 1, None, None),
+    ],
+    ids=["skewed clocks", "same verdict", "missing times"],
+)
+def test_other_contradictions_keep_their_verdict_with_a_warning(check, events):
+    code, error = check(events)
+    assert code == 0
+    assert error.startswith("Warning: time goes back at line 3")
+    assert "--order" in error
+
+
+def test_the_messages_that_a_chaos_run_appends_cause_no_warning(check):
+    assert check([*WRITE, {"type": "receive", "process": "recorder", "f": "lease", "time": 0.5}]) == (0, "")
+
+
+def test_jepsens_jitter_causes_no_warning_but_a_concatenation_is_noticed(check):
+    def edn(events):
+        return "".join("{{:type :{type} :process {process} :f :{f} :value 1 :time {time}}}\n".format(**each) for each in events)
+
+    read = operation(2, "read", 1, 2, 3)
+    assert check([WRITE[0], read[0], WRITE[1], read[1]], dump=edn) == (0, "")
+    assert check(FRESH, dump=edn)[0] == 2
+
+
+def test_files_are_merged_by_time_and_have_their_own_processes(check):
+    assert check(operation(1, "read", None, 0.5, 6), WRITE) == (0, "")
+    assert check(operation(1, "read", None, 5, 6), WRITE) == (1, "")
+    assert check(WRITE, WRITE, order="lines")[0] == 2
+
+
+@pytest.mark.parametrize(("end", "text"), [(None, "has no time"), (float("nan"), "has no time"), (4, "goes back from 5 to 4")])
+def test_time_order_names_the_line_with_a_bad_time(check, end, text):
+    code, error = check(WRITE, operation(1, "read", 1, 5, end))
+    assert code == 2
+    assert "b, line 2" in error
+    assert text in error
+
+
+def test_equal_times_are_concurrent_but_a_process_keeps_its_order(check):
+    assert check(WRITE + operation(2, "read", None, 1, 1), order="time") == (0, "")
+    assert check(WRITE + operation(1, "read", None, 1, 1), order="time") == (1, "")
+
+
+def test_an_operation_precedes_that_of_another_process_only_with_a_lower_time():
+    rng = Random(0)
+    for _ in range(200):
+        events = []
+        for process in range(3):
+            times = sorted(rng.choices(range(5), k=6))
+            for number in range(3):
+                events += operation(process, "write", number, *times[2 * number : 2 * number + 2])
+        for first, second in permutations(by_time(formats.parse(as_lines(events))).operations, 2):
+            assert first.call < first.end
+            if first.process != second.process or first.argument > second.argument:
+                assert (first.end < second.call) == (first.end_time < second.call_time)
