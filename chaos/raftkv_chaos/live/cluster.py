@@ -38,6 +38,9 @@ class LiveNode(Node):
         self.paused = False
         self.removed = False
         """Whether it is temporarily removed from the cluster, so that its process need not run."""
+        self.exits: list[str] = []
+        """How its processes ended, until the CrashMonitor takes that."""
+        self._launched: Process | None = None
 
     def options(self, initial_cluster: str, state: str = "new") -> dict[str, str]:
         host, client, peer = self.ports.host, self.ports.client, self.ports.peer
@@ -49,10 +52,27 @@ class LiveNode(Node):
         """Whether its process exists."""
         return self.process.running
 
+    def launch(self) -> None:
+        """Starts the process."""
+        self.note_exit()
+        self.process.start()
+        self._launched = self.process
+
+    def note_exit(self) -> None:
+        """Adds to `exits` if the process has ended by itself. The exit of a removed member is no crash."""
+        if self._launched is None or self._launched.running:
+            return
+        status = self._launched.wait_for_end(0)
+        self._launched = None
+        if not self.removed:
+            self.exits.append(f"exited with status {status}" if status >= 0 else f"ended by signal {-status}")
+
     def kill(self) -> None:
         """Ends the process with SIGKILL, also if it is paused."""
         if self.running:
             self.process.kill()
+            self._launched = None
+            self.exits.append("killed by an injected fault")
         self.paused = False
 
     def pause(self) -> None:
@@ -119,7 +139,7 @@ class LiveCluster:
             ports = node.ports
             peer, client = (ports.peer_relay, ports.peer), (ports.client_relay, ports.client)
             await self.network.forward(node.name, peer=peer, client=client, tasks=tasks)
-            node.process.start()
+            node.launch()
         for node in self.nodes:
             if not await self.responds_within(node, READY_TIMEOUT_S):
                 raise LiveError(f"{node.name} did not start:\n{node.process.log_tail(20)}")
@@ -146,7 +166,7 @@ class LiveCluster:
         for node in self.nodes if nodes is None else nodes:
             node.resume()
             if not node.running and not node.removed:
-                node.process.start()
+                node.launch()
 
     async def leader(self) -> LiveNode | None:
         """Returns the node that reports itself as the leader of the latest term, if any."""

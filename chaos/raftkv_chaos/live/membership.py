@@ -36,7 +36,7 @@ async def _start_as_learner(cluster: LiveCluster, node: LiveNode, client: Client
     members = (await _retry(lambda: client.members(linearizable=False))).members
     initial_cluster = [f"{member.name or node.name}={url}" for member in members for url in member.peerURLs]
     cluster.set_command(node, ",".join(initial_cluster), "auto" if cluster.target.replaces_itself else "existing")
-    node.process.start()
+    node.launch()
     node.removed = False
     return new
 

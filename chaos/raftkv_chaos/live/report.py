@@ -9,8 +9,7 @@ from raftkv_chaos.live import charts
 from raftkv_chaos.live.figures import RunStatistics
 from raftkv_chaos.live.run import RunOutcome
 from raftkv_chaos.live.workloads import WORKLOADS
-from raftkv_jepsen import page
-from raftkv_jepsen.history import pair, read_events
+from raftkv_jepsen import formats, page
 from raftkv_jepsen.verdict import Validity, Verdict
 
 SHOWN = 10
@@ -126,7 +125,7 @@ def _pages(outcome: RunOutcome, folder: Path) -> Iterator[tuple[str, str]]:
     for name, verdict in outcome.verdicts.items():
         path = folder / "history" / f"{name}.jsonl"
         if verdict.validity is Validity.VIOLATION and path.exists():
-            history = pair(read_events(path.read_text(encoding="utf-8")))
+            history = formats.read(path)
             (folder / f"{name}.html").write_text(page.render(name, history, verdict), encoding="utf-8")
             yield name, f"{name}.html"
 
@@ -146,6 +145,7 @@ def _page(outcome: RunOutcome, pictures: dict[str, str], pages: dict[str, str]) 
     yield f"{faults}.{cut} The test driver itself was suspended for at most {outcome.longest_stall_s:.2f} s.</p>"
     yield from (f'<p class="unknown">{escape(warning)}</p>' for warning in _warnings(outcome))
     yield from _verdicts(outcome, pages)
+    yield from _crashes(outcome)
     if outcome.figures is not None:
         yield from _numbers(outcome.figures)
     for name, picture in pictures.items():
@@ -167,6 +167,17 @@ def _verdicts(outcome: RunOutcome, pages: dict[str, str]) -> Iterator[str]:
     shown_counts = {name for verdict in outcome.verdicts.values() for name in verdict.counts}
     yield from (f"<b>{name}</b>: {meaning}.<br>" for name, meaning in COUNTS.items() if name in shown_counts)
     yield "</p>"
+
+
+def _crashes(outcome: RunOutcome) -> Iterator[str]:
+    if not outcome.crashes:
+        return
+    yield "<h2>Crashes</h2><table><tr><th>time</th><th>member</th><th>event</th><th>log</th></tr>"
+    for crash in sorted(outcome.crashes, key=lambda each: each.at_s):
+        log = escape(crash.log.relative_to(outcome.options.folder).as_posix())
+        yield f'<tr><td class="number">{crash.at_s:.2f} s</td><td>{escape(crash.member)}</td>'
+        yield f'<td><code>{escape(crash.text)}</code></td><td><a href="{log}">{log}</a>, line {crash.line}</td></tr>'
+    yield "</table>"
 
 
 def _numbers(figures: RunStatistics) -> Iterator[str]:

@@ -23,6 +23,7 @@ from raftkv_chaos.live.change_recorder import ChangeRecorder, Changes, read_hist
 from raftkv_chaos.live.cluster import LiveCluster
 from raftkv_chaos.live.committed_log import FIRST, CommittedLog
 from raftkv_chaos.live.compactions import locate_compactions
+from raftkv_chaos.live.crashes import CrashMonitor, ServerCrash
 from raftkv_chaos.live.errors import LiveError
 from raftkv_chaos.live.figures import FaultSpan, RunStatistics, measure
 from raftkv_chaos.live.nemesis import LiveNemesis
@@ -84,6 +85,7 @@ class RunOutcome:
     interrupted: bool = False
     longest_stall_s: float = 0.0
     """The longest time for which the driver's own process was suspended."""
+    crashes: list[ServerCrash] = field(default_factory=list)
 
     @property
     def validity(self) -> Validity:
@@ -365,6 +367,7 @@ class LocalRun(Run):
         super().__init__(options, Access(cluster.endpoints), clock, log)
         self._names = {node.endpoint: node.name for node in cluster.nodes}
         self._logs = {node.name: node.log for node in cluster.nodes}
+        self._monitors = [CrashMonitor(node, options.target.forbidden_output, self._recorder.now) for node in cluster.nodes]
         self._ballast = Ballast(cluster.endpoints, self._new_rng())
         self._overload = Overload(cluster, self._ballast, self._recorder.now, compacted=COMPACTION in options.workloads)
         self._nemesis = LiveNemesis(cluster, self._recorder, self._new_rng(), self._print_line, self._overload)
@@ -373,6 +376,8 @@ class LocalRun(Run):
         self.outcome.schedule = options.schedule or drawn
 
     async def _start(self, tasks: asyncio.TaskGroup) -> None:
+        for monitor in self._monitors:
+            tasks.create_task(monitor.follow())
         await self.cluster.start(tasks)
         self._print_line(f"{self._options.nodes} nodes of {self._options.target.name} respond")
         async with self._access.client() as client:
@@ -402,7 +407,12 @@ class LocalRun(Run):
             self._verdicts["ballast"] = await self._ballast.verdict(last)
 
     async def _stop(self) -> None:
-        self.cluster.stop()
+        try:
+            for monitor in self._monitors:
+                monitor.poll()
+                self.outcome.crashes += monitor.crashes
+        finally:
+            self.cluster.stop()
 
 
 def on_signals(handler: Callable[[], object] | None) -> None:

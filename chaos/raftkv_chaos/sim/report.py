@@ -52,6 +52,7 @@ def _verdict(case: Case, result: SeedResult, folder: Path) -> dict[str, object]:
 
 def _page(case: Case, result: SeedResult) -> str:
     history = pair(replace(event, value=freeze(event.value)) for event in result.history)
+    history.places = [f"line {number}" for number in range(1, len(history.events) + 1)]
     finding = Finding(result.found_by, result.text, result.operations)
     verdict = Verdict(Validity.VIOLATION, [finding], dict(result.counts), dict(result.figures))
-    return page.render(f"simulated seed {case.seed}", history, verdict, result.at_s or None)
+    return page.render(f"simulated seed {case.seed}", history, verdict, result.at_s or None, log="nodes.log")
