@@ -94,6 +94,7 @@ nav:
       - Clients in Docker and behind load balancers: applications/containers.md
       - Embed a cluster in a Python program: training/embed-in-a-program.md
       - Test your application with pytest: applications/testing.md
+      - Test your own system for linearizability: applications/linearizability.md
   - Operations:
       - Set up a production cluster: operations/production.md
       - Deploy a cluster with systemd or Docker: operations/deployment.md
