@@ -1,4 +1,4 @@
-"""The oldest supported torch, and the line that older ones get.
+"""The oldest supported torch, and the lines for launches that cannot run on raftkv.
 
 torch 2.5 has no plugins for torchrun, and would only report that the backend is not registered. The only entry points that it loads
 unasked are those of the group `torch.backends`, at the end of every `import torch`. So this module imports nothing that is not loaded.
@@ -8,6 +8,7 @@ import os
 import sys
 
 OLDEST = (2, 6)
+ADOPT = "RAFTKV_ADOPT"
 LAUNCHERS = frozenset({"torchrun", "torch.distributed.run", "torch.distributed.launch", "accelerate"})
 
 
@@ -25,11 +26,20 @@ def refuse_old_launcher() -> None:
     """The entry point: ends a launcher that asks an old torch for this backend, and leaves all other programs alone."""
     if (line := problem()) and _is_backend_requested():
         sys.exit(line)
-    if line and "RAFTKV_ADOPT" in os.environ and LAUNCHERS.intersection(map(os.path.basename, sys.orig_argv[1:4])):
-        from raftkv import _torchrun  # noqa: PLC0415  # see the module's docstring
+    if line and wants_adoption() and LAUNCHERS.intersection(map(os.path.basename, sys.orig_argv[1:4])):
+        log_declined(line)
 
-        if _torchrun.wants_adoption():
-            _torchrun.log_declined(line)
+
+def wants_adoption() -> bool:
+    """Environment files may keep the quotes of a value."""
+    return os.environ.get(ADOPT, "").strip("\"' \t\r\n").lower() not in {"", "0", "false", "no", "off"}
+
+
+def log_declined(reason: str) -> None:
+    """Prints the line of a launch that is not adopted."""
+    from raftkv.log_line import log_line  # noqa: PLC0415  # see the module's docstring
+
+    log_line(f"declined this launch, which runs as without {ADOPT}: {reason}")
 
 
 def _is_backend_requested() -> bool:

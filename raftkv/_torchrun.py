@@ -12,7 +12,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-ADOPT = "RAFTKV_ADOPT"
+from raftkv._torch_version import ADOPT, log_declined, wants_adoption
+
 Creator = Callable[[Any], Any]
 """Makes a handler from torch's RendezvousParameters."""
 
@@ -31,11 +32,6 @@ def get_handler() -> Callable[[Any], Any]:
     return _create_handler
 
 
-def wants_adoption() -> bool:
-    """Environment files may keep the quotes of a value."""
-    return os.environ.get(ADOPT, "").strip("\"' \t\r\n").lower() not in {"", "0", "false", "no", "off"}
-
-
 def decline(parameters: Any, create_native: Creator, reason: str, store: object = None) -> Any:
     """Returns torch's own handler. `store` stays open until its end, because other agents are connected to it."""
     log_declined(reason)
@@ -49,13 +45,6 @@ def decline(parameters: Any, create_native: Creator, reason: str, store: object 
 
     handler.shutdown = restore_and_shut_down
     return handler
-
-
-def log_declined(reason: str) -> None:
-    """Prints the line of a launch that is not adopted."""
-    from raftkv.log_line import log_line  # noqa: PLC0415  # see the module's docstring
-
-    log_line(f"declined this launch, which runs as without {ADOPT}: {reason}")
 
 
 def _wrap_backends() -> None:

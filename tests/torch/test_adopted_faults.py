@@ -2,6 +2,7 @@
 
 import os
 import shlex
+import shutil
 import signal
 import socket
 import subprocess
@@ -19,9 +20,9 @@ both_backends = pytest.mark.parametrize("form", [STATIC, C10D], ids=["static", "
 SUCCESS = "0/2 exit 0; 1/2 exit 0"
 SECRET = {"RAFTKV_EMBED_SECRET": "sixteen letters!"}
 WITH_STEPS = """
-import torch
+import os, torch
 from raftkv.torch import checkpoint
-for step in checkpoint.steps({"model": torch.nn.Linear(1, 1)}, "saves", total=int(__import__("os").environ["STEPS"]), every=1):
+for step in checkpoint.steps({"model": torch.nn.Linear(1, 1)}, "saves", total=int(os.environ["STEPS"]), every=1):
     print(f"trained {step}.")
 """
 TWICE = """
@@ -73,6 +74,14 @@ def test_with_restarts_a_lost_agent_is_replaced_but_the_master_is_not(unchanged,
 
 
 @exhaustive
+def test_finished_node_fails_with_the_master_that_it_waits_for(unchanged):
+    master, other = unchanged.running(STATIC, "finish_timeout=0", "[ $RANK = 1 ] || await end")
+    assert not other.ended_within(3)
+    master.kill()
+    assert outcome([other]) == "1/2 exit 1"
+
+
+@exhaustive
 @pytest.mark.parametrize("paused", ["an agent", "the master's agent", "the master's machine"])
 def test_pause_of_20_seconds_ends_nothing(unchanged, paused):
     both = unchanged.running(STATIC)
@@ -95,6 +104,16 @@ def test_member_ignores_a_schedulers_signal_and_returns_after_a_kill(unchanged):
     os.kill(member, signal.SIGKILL)
     unchanged.touch("end")
     assert outcome(both) == SUCCESS
+
+
+@exhaustive
+@pytest.mark.parametrize(("code", "expected"), [(0, SUCCESS), (3, "0/2 exit 1; 1/2 exit 1")], ids=["success", "failure"])
+def test_job_keeps_its_outcome_without_its_member(unchanged, code, expected):
+    both = unchanged.running(C10D, "finish_timeout=20", f"await end; exit $((RANK * {code}))")
+    shutil.rmtree(*unchanged.folder.glob("raftkv-embed-*"))
+    os.kill(*unchanged.members(), signal.SIGKILL)
+    unchanged.touch("end")
+    assert outcome(both) == expected
 
 
 @exhaustive
@@ -238,6 +257,7 @@ def test_program_launches_twice(unchanged, variables):
 
 
 @exhaustive
+@pytest.mark.timeout(600)
 def test_next_launch_resumes_only_on_request(unchanged):
     Path(unchanged.folder, "steps.py").write_text(WITH_STEPS)
 

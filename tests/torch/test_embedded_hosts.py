@@ -13,6 +13,7 @@ import pytest
 from raftkv.embed.process import Process
 from tests.embed.leftovers import kill_all, processes_with, until
 from tests.harness.namespaces import needs_namespaces
+from tests.torch.adoption import GLOO
 
 ANNOUNCING = Path(__file__).parent / "programs" / "announcing.py"
 WITH_MANIFESTS = Path(__file__).parents[1] / "frameworks" / "with_checkpoint.py"
@@ -52,12 +53,31 @@ class Hosts:
             *("--max-restarts=20", "--rdzv-backend=raftkv", f"--rdzv-id={job}", f"--local-addr=10.0.0.{host}"),
             *(f"--rdzv-endpoint={','.join(f'10.0.0.{each}:{port}' for each in members)}", f"--rdzv-conf={conf}", program),
         ]
-        log = self.folder / f"{len(self._agents)}-{job}-{host}.log"
+        return self._start(f"{job}-{host}", command, **variables)
+
+    def _start(self, name, command, **variables):
+        log = self.folder / f"{len(self._agents)}-{name}.log"
         agent = Process(log.name, command, log=log, environment={"GLOO_SOCKET_IFNAME": "eth0", **variables})
         agent.start()
         self._stack.callback(agent.end)
         self._agents.append(agent)
         return agent
+
+    def adopted(self, host, master, adopt):
+        command = [
+            *_inside(self._pids[host]),
+            sys.executable,
+            "-m",
+            "torch.distributed.run",
+            "--nnodes=2",
+            f"--node-rank={host - 1}",
+        ]
+        return self._start(
+            f"adopted-{host}", [*command, f"--master-addr={master}", GLOO], RAFTKV_ADOPT=adopt, TMPDIR=str(self.folder)
+        )
+
+    def block(self, host, port):
+        _shell(self._pids[host], f"ip rule add dport {port} prohibit")
 
     def until(self, reached):
         return until(reached, lambda: "\n".join(f"--- {each.name}\n{each.log_tail()}" for each in self._agents), PATIENCE_S)
@@ -186,3 +206,11 @@ def test_timeout_at_a_port_of_the_script_names_the_option_that_cures_it(hosts):
     for code, log in launch("local", "max_restarts=1,", "3"):
         assert (code, "add --rdzv-conf master_addr=rank0" in log, "cause is unknown" in log) == (1, True, False), log
     assert [code for code, _ in launch("rank0", "master_addr=rank0,", "120")] == [0, 0]
+
+
+def test_adoption_names_a_blocked_port_and_works_at_an_open_one(hosts):
+    hosts.block(2, 29600)
+    for port, line in ((29600, r"declined.*10\.0\.0\.1:29600 is unreachable"), (29601, "adopted this")):
+        for each in [hosts.adopted(1, "0.0.0.0", f"port={port}"), hosts.adopted(2, "10.0.0.1", "1")]:
+            assert each.wait_for_end(PATIENCE_S) == 0
+            assert re.search(f'(?s){line}.*"total": 3', each.log.read_text())

@@ -25,7 +25,8 @@ from torch.distributed.elastic.rendezvous import (
     RendezvousStoreInfo,
 )
 
-from raftkv._torchrun import ADOPT, Creator, decline
+from raftkv._torch_version import ADOPT
+from raftkv._torchrun import Creator, decline
 from raftkv.client import Client, Round
 from raftkv.client.environment import Access
 from raftkv.client.jobs.agent import NodeAgent
@@ -40,6 +41,7 @@ from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.round_end.compat import end_of
 from raftkv.round_end.record import FAILURES
+from raftkv.torch._adopt.exit_barrier import outcome_or_barrier
 from raftkv.torch._adopt.handshake import POLL_S, Adoption, Declined, Handshake, serve_store
 from raftkv.torch._adopt.launch import Launch
 from raftkv.torch._adopt.master import REACH_S, master_ended
@@ -170,7 +172,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         if self._launch.is_static and world.rank != self._launch.node_rank:
             raise without_traceback(RendezvousStateError("two nodes have the same --node-rank: give each its own"))
         if world.rank == 0:
-            store.set(STORE_ADDRESS, self._serve_workers())
+            store.set(STORE_ADDRESS, self._serve_workers(world))
         try:
             host, _, port = ExchangeStore(store, world.token, participant).get(STORE_ADDRESS).decode().rpartition(":")
         except RoundOverError:
@@ -178,11 +180,11 @@ class AdoptedRendezvous(RaftkvRendezvous):
         self._store_address = RendezvousStoreInfo(host, int(port))
         return super()._prepare_round(store, world, participant)
 
-    def _serve_workers(self) -> str:
+    def _serve_workers(self, world: Round) -> str:
         if not self._launch.is_static:
             self._workers_store = serve_store(0)
             return f"{self._handshake.own.address}:{self._workers_store.port}"
-        if self._has_started:
+        if world.number > 1:
             self._handshake.renew_store()
         assert self._handshake.store is not None
         return f"{self._launch.host}:{self._handshake.store.port}"
@@ -205,6 +207,10 @@ class AdoptedRendezvous(RaftkvRendezvous):
         return True
 
     # --- the end
+
+    async def _wait_for_outcome(self, node: NodeAgent) -> bool:
+        client = self._membership.joined().value.client
+        return await outcome_or_barrier(super()._wait_for_outcome(node), client, node.participant, self._store_address)
 
     def _finish(self, node: NodeAgent) -> bool:
         if not self.is_closed():
@@ -238,16 +244,20 @@ class AdoptedRendezvous(RaftkvRendezvous):
         channel = channel_of(participant)
         channel.leave_timeout_s = DEFAULT_TTL_S
         if self._watching is None and not self._handshake.is_master:
-            self._watching = asyncio.get_running_loop().create_task(self._watch_master(client), name="watch of the master")
-            self._resources.callback(asyncio.get_running_loop().call_soon_threadsafe, self._watching.cancel)
+            self._watching = task = asyncio.get_running_loop().create_task(
+                self._watch_master(client, participant), name="watch of the master"
+            )
+            self._resources.callback(lambda: task.get_loop().call_soon_threadsafe(task.cancel))
         with suppress(RaftKVError):
             await client.put(AGENTS + participant.node, "", lease=channel.lease_id, timeout=REACH_S)
 
-    async def _watch_master(self, client: Client) -> None:
+    async def _watch_master(self, client: Client, participant: Participant) -> None:
+        """Ends all waits for the member when the master has ended."""
         member = parse_endpoint(self._membership.access.endpoints, tls=False)
         await master_ended(self._launch.host, self._launch.port, member.port, self._options["ttl"])
         self._master_has_ended = True
-        await client.close()  # ends all waits for the cluster
+        channel_of(participant).opened_status_watch().failed(ClientClosedError())
+        await client.close()
 
     async def _wait_for_other_agents(self) -> None:
         """They need the member to learn the outcome, and to complete a save."""

@@ -269,8 +269,11 @@ class RaftkvRendezvous(RendezvousHandler):
             self._exits.exit(Outcome.OTHERS_SUCCEEDED, f"{error}. {advice}")
         raise RendezvousClosedError(f"{error}. {advice}") from None
 
+    async def _wait_for_outcome(self, node: NodeAgent) -> bool:
+        return await node.finish(delay=self._options["success_delay"])
+
     def _finish(self, node: NodeAgent) -> bool:
-        finishing = node.finish(delay=self._options["success_delay"])
+        finishing = self._wait_for_outcome(node)
         try:
             return run_on_loop(node.unless_unreachable(finishing, self._membership.finish_timeout_s))
         except (errors.DeadlineExceededError, errors.JobNotFoundError) as error:
