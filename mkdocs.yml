@@ -57,7 +57,8 @@ nav:
       - Concepts and glossary: start/concepts.md
   - Distributed training:
       - Fault-tolerant PyTorch training with torchrun: training/torchrun.md
-      - Migrate from the c10d rendezvous backend: training/from-c10d.md
+      - Try raftkv on an unchanged launch script: training/adopt.md
+      - Migrate from the c10d or static rendezvous backend: training/from-c10d.md
       - Train without a separate cluster: training/embedded.md
       - Rerun, resume or reopen a job: training/run-again.md
       - Multi-node training on Slurm: training/slurm.md
@@ -125,6 +126,7 @@ nav:
       - Job options (--rdzv-conf): reference/job-options.md
       - Job lifecycle, restarts and timeouts: reference/job-rules.md
       - Reruns and reusing a rendezvous id: reference/runs.md
+      - Adopted launches (RAFTKV_ADOPT): reference/adoption.md
       - Root cause analysis of failures and hangs: reference/diagnosis.md
       - Resuming training from a checkpoint: reference/resuming.md
       - Checkpoint state and reproducibility: reference/restored-state.md

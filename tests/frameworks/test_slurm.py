@@ -11,6 +11,8 @@ import pytest
 
 from tests.frameworks.slurm import running
 from tests.harness.raftkv import RaftkvCluster
+from tests.torch.adoption import GLOO
+from tests.torch.recipes import recipe
 
 SCRIPT = Path(__file__).parents[2] / "deploy" / "slurm" / "training.sbatch"
 PROGRAM = Path(__file__).with_name("with_loader.py")
@@ -60,6 +62,30 @@ def test_job_loses_no_step_by_a_requeue_on_other_nodes_or_by_its_time_limit(tmp_
         assert slurm.state(job) == "COMPLETED"
     assert sorted(trained()) == sorted(3 * list(range(1, 151)))
     assert not list((folder / "scratch").iterdir())
+
+
+@pytest.mark.parametrize("reads_procid", [False, True])
+def test_unchanged_batch_script_recovers_from_a_killed_worker_only_if_it_is_adopted(tmp_path_factory, reads_procid):
+    folder = tmp_path_factory.mktemp("slurm")
+    head, _, launch = recipe("slurm", "srun torchrun", "").partition("srun ")
+    launch = recipe("slurm", "SLURM_PROCID", "") if reads_procid else f"srun {launch}"
+    (folder / "train.py").write_text(GLOO.read_text().replace('["RANK"]', '["SLURM_PROCID"]' if reads_procid else '["RANK"]'))
+    with running(folder) as slurm:
+        endpoint = f"localhost:{slurm.environment['RAFTKV_CLIENT_PORT']}"  # the names of these nodes do not resolve
+        (folder / "train.slurm").write_text(
+            f"#!/bin/bash\n{head}{launch.replace('$MASTER:29400', endpoint).replace(' 8 ', ' 2 ')}"
+        )
+
+        def submit(command):
+            (folder / "killed").unlink(missing_ok=True)
+            job = slurm.run(
+                "env", "KILL=1", f"TMPDIR={folder}", "bash", "-c", command.replace("sbatch", "sbatch --parsable -N2")
+            )
+            slurm.wait_until(lambda: slurm.state(job) in {"COMPLETED", "FAILED"})
+            return slurm.state(job), (folder / f"slurm-{job}.out").read_text().count('"total": 10')
+
+        assert submit("sbatch train.slurm") == ("FAILED", 0)
+        assert submit(recipe("adopt", "sbatch", "")) == ("COMPLETED", 4)
 
 
 class WaitingJob:

@@ -17,13 +17,16 @@ ACCELERATE = ("-m", "accelerate.commands.launch")
 def test_two_machines_save_on_sigterm_and_the_job_stays_open(endpoints, tmp_path, preload):
     write_stoppable_program(tmp_path)
     script = tmp_path / "train.py"
-    script.write_text(f"import os\nprint('preloader', 'RAFTKV_PRELOADED' in os.environ)\n{script.read_text()}")
+    script.write_text(
+        f"import os\nprint('preloader', 'RAFTKV_PRELOADED' in os.environ, os.environ['RANK'])\n{script.read_text()}"
+    )
     export, _, command = recipe("launchers", "accelerate launch", endpoints).replace("$RUN", tmp_path.name).partition("\n")
     variables = dict(word.split("=") for word in words(export)[1:])
     command = command.replace("--num_processes 16", "--num_processes 2")
     if preload:
         command = command.replace("--rdzv_conf ", "--rdzv_conf preload=torch,")
-    commands = [words(command.replace("--machine_rank 0", f"--machine_rank {rank}"))[2:] for rank in range(2)]
+    second = command.replace("--machine_rank 0", "--machine_rank 1").replace("slot=1", "slot=2")
+    commands = [words(each)[2:] for each in (second, command)]  # without slots, the earlier process would get rank 0
     made = [
         Agent(str(rank), each, folder=tmp_path, environment=variables, launcher=ACCELERATE)
         for rank, each in enumerate(commands)
@@ -37,4 +40,5 @@ def test_two_machines_save_on_sigterm_and_the_job_stays_open(endpoints, tmp_path
             each.wait()
         assert [each.said(r"saved step (\d+)") for each in made] == [[str(job.latest().step)]] * 2
         assert [each.said(r"preloader (True|False)") for each in made] == [[str(preload)]] * 2
+        assert [each.said(r"preloader \w+ (\d)") for each in made] == [["1"], ["0"]]
         assert job.status().phase != pb.CLOSED

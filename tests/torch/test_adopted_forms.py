@@ -2,8 +2,9 @@
 
 import pytest
 
-from tests.torch.adoption import GLOO, STATIC
+from tests.torch.adoption import GLOO, STATIC, outcome
 from tests.torch.agents import TORCHRUN
+from tests.torch.recipes import recipe, words
 
 C10D = "--nnodes 2 --rdzv_backend c10d --rdzv_endpoint localhost:{port} --local_addr {address}"
 WRAPPER = (
@@ -23,14 +24,14 @@ FORMS = {
     "c10d in the wrapper's process": (C10D, IN_PROCESS),
     "static": (f"{STATIC} --nproc_per_node 2", TORCHRUN[1:]),
     "static with an endpoint": (
-        "--nnodes 2:2 --node_rank {rank} --rdzv_id a/b --rdzv_backend static --rdzv_endpoint {address}:{port} --rdzv_conf read_timeout=420",
+        "--nnodes 2:2 --node_rank {rank} --rdzv_id 12347 --rdzv_backend static --rdzv_endpoint {address}:{port} --rdzv_conf read_timeout=420",
         TORCHRUN[1:],
     ),
     "static by torch.distributed.launch": (STATIC, ("-m", "torch.distributed.launch")),
     "static by a wrapper": (STATIC, WRAPPER),
     "static by accelerate": (f"--config_file config.yaml {MACHINES}", ACCELERATE),
     "static by accelerate with unknown options": (f"{TWO} --rdzv_conf rdzv_backend=c10d,rdzv_endpoint=h1:29500", ACCELERATE),
-    "c10d by accelerate": (f"{TWO} --rdzv_backend c10d", ACCELERATE),
+    "c10d by accelerate": (f"{TWO} --rdzv_backend c10d --rdzv_conf is_host={{is_host}}", ACCELERATE),
     "alone with --standalone": ("--standalone --nproc_per_node 2", TORCHRUN[1:]),
     "alone at port 0": ("--rdzv_backend c10d --rdzv_endpoint localhost:0 --nproc_per_node 2", TORCHRUN[1:]),
 }
@@ -38,6 +39,7 @@ RESTART = "the script runs from its top, and must load its own checkpoint"
 
 
 @pytest.mark.exhaustive
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", FORMS)
 def test_script_sees_the_same_and_recovers_from_a_killed_worker(unchanged, name):
     form, launcher = FORMS[name]
@@ -73,3 +75,17 @@ def test_static_launch_keeps_its_ranks_and_its_fixed_address_through_a_restart(u
         assert [len(node.said(each)) for each in ("adopted this static launch.*RAFTKV_EMBED_SECRET", RESTART)] == [1, 1]
         assert node.said("rank 1 on .*, SIGKILL")
     unchanged.check_clean()
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("containing", ["--rdzv-conf rank_order", "PET_RDZV_CONF"])
+def test_migration_guide_keeps_the_node_ranks_without_the_variable(unchanged, endpoints, containing):
+    def start(rank):
+        text = recipe("from-c10d", containing, endpoints).replace("$((NODE_RANK+1))", str(rank + 1))
+        given = words(text.replace("job7", unchanged.folder.name))
+        if given[0] == "export":
+            return unchanged.start(STATIC, rank, "", **dict(each.split("=", 1) for each in given if "=" in each), work=work)
+        return unchanged.start(f"{' '.join(given[1:-1])} --nnodes 2 --nproc-per-node 1", rank, "", work)
+
+    work = 'test "$RAFTKV_JOB"'
+    assert outcome([start(1), start(0)]) == "1/2 exit 0; 0/2 exit 0"
