@@ -32,21 +32,6 @@ def get_handler() -> Callable[[Any], Any]:
     return _create_handler
 
 
-def decline(parameters: Any, create_native: Creator, reason: str, store: object = None) -> Any:
-    """Returns torch's own handler. `store` stays open until its end, because other agents are connected to it."""
-    log_declined(reason)
-    handler, kept = create_native(parameters), [store]
-    value, shutdown = os.environ.pop(ADOPT), weakref.WeakMethod(handler.shutdown)  # a cycle would keep its port open
-
-    def restore_and_shut_down() -> Any:
-        os.environ[ADOPT] = value
-        kept.clear()
-        return (method := shutdown()) and method()
-
-    handler.shutdown = restore_and_shut_down
-    return handler
-
-
 def _wrap_backends() -> None:
     """Torch's `register` rejects a name that is taken."""
     try:
@@ -60,17 +45,33 @@ def _wrap_backends() -> None:
 def _adopt(create_native: Creator, parameters: Any) -> Any:
     if not wants_adoption():
         return create_native(parameters)
+    decline = partial(_decline, parameters, create_native)
     if parameters.backend not in {"static", "c10d"}:
-        return decline(parameters, create_native, f"its backend is {parameters.backend}, not static or c10d")
+        return decline(f"its backend is {parameters.backend}, not static or c10d")
     if sys.platform != "linux":
-        return decline(parameters, create_native, "adoption needs Linux")
+        return decline("adoption needs Linux")
     try:
         from raftkv.torch._adopt.handler import create_handler  # noqa: PLC0415  # see the module's docstring
     except Exception as error:  # noqa: BLE001  # such as protobuf's, if the training pins an old version
         reason = f"raftkv cannot be imported: {error!r}"
     else:
-        return create_handler(parameters, os.environ[ADOPT], create_native)
-    return decline(parameters, create_native, reason)
+        return create_handler(parameters, os.environ[ADOPT], decline)
+    return decline(reason)
+
+
+def _decline(parameters: Any, create_native: Creator, reason: str, store: object = None) -> Any:
+    """Returns torch's own handler. `store` stays open until its end, because other agents are connected to it."""
+    log_declined(reason)
+    handler, kept = create_native(parameters), [store]
+    value, shutdown = os.environ.pop(ADOPT), weakref.WeakMethod(handler.shutdown)  # a cycle would keep its port open
+
+    def restore_and_shut_down() -> Any:
+        os.environ[ADOPT] = value
+        kept.clear()
+        return (method := shutdown()) and method()
+
+    handler.shutdown = restore_and_shut_down
+    return handler
 
 
 def _create_handler(parameters: Any) -> Any:

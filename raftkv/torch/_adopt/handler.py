@@ -11,7 +11,7 @@ the master ends                  -                                       the oth
 import asyncio
 import os
 import shlex
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from typing import NoReturn
 
@@ -26,7 +26,6 @@ from torch.distributed.elastic.rendezvous import (
 )
 
 from raftkv._torch_version import ADOPT
-from raftkv._torchrun import Creator, decline
 from raftkv.client import Client, Round
 from raftkv.client.environment import Access
 from raftkv.client.jobs.agent import NodeAgent
@@ -77,8 +76,11 @@ PRIVATE_NAMES = (
 )
 
 
-def create_handler(command: RendezvousParameters, variable: str, create_native: Creator) -> object:
-    """Blocks until the agents have agreed. Raises ConfigError for a bad option in the variable, and torch's errors."""
+def create_handler(command: RendezvousParameters, variable: str, decline: Callable[..., object]) -> object:
+    """Blocks until the agents have agreed. Raises ConfigError for a bad option in the variable, and torch's errors.
+
+    `decline` takes a reason and optionally a store, and returns torch's handler.
+    """
     config = calling_config()
     try:
         launch = Launch(command, variable, 0 if config is None else config.max_restarts)
@@ -90,7 +92,7 @@ def create_handler(command: RendezvousParameters, variable: str, create_native: 
     except ConfigError as error:
         obstacle = str(error)
     if obstacle:
-        return decline(command, create_native, obstacle)
+        return decline(obstacle)
     handshake = Handshake(launch)
     with ExitStack() as resources:
         try:
@@ -100,7 +102,7 @@ def create_handler(command: RendezvousParameters, variable: str, create_native: 
         except RendezvousError as error:
             handshake.store = None
             raise without_traceback(error) from None
-    return decline(command, create_native, reason, handshake.store)
+    return decline(reason, handshake.store)
 
 
 class AdoptedRendezvous(RaftkvRendezvous):
