@@ -3,13 +3,14 @@
 import asyncio
 from math import inf
 from random import Random
+from socket import AF_INET
 
 import pytest
 
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.client.transport.endpoint_policy import EndpointPolicy
 from raftkv.client.transport.reconnecting_stream import BackgroundTasks
-from raftkv.client.transport.resolver import Endpoints
+from raftkv.client.transport.resolver import Endpoints, servers_of
 from raftkv.errors import NoLeaderError
 
 ALL = NEAR, FAR = parse_endpoints("near:1,far:1")
@@ -80,19 +81,32 @@ def test_a_call_that_was_cancelled_long_ago_does_not_shorten_the_wait_for_the_ne
     assert policy.election_pause_s(failure, now=60, deadline=65)
 
 
-async def test_a_probe_resolves_only_a_name_that_has_lost_servers():
-    answers = [ALL, [FAR], ALL]
+@pytest.mark.parametrize(
+    ("before", "after", "knows_peer", "in_use"),
+    [
+        ("3", "123", True, "123"),
+        ("893", "123", True, "123"),
+        ("3", "123", False, "3"),
+        ("3", "12", True, "3"),
+        ("23", "12", True, "23"),
+        ("123", "1", True, "123"),
+    ],
+)
+@pytest.mark.parametrize("seed", range(3))
+async def test_a_probe_learns_new_addresses_but_stays_at_its_server(before, after, knows_peer, in_use, seed):
+    (name,) = parse_endpoints("members:1")
+    answers = [before, after]
+
+    def servers(digits):
+        return servers_of(name, [(AF_INET, (f"10.0.0.{each}", 1)) for each in digits])
 
     async def resolve(_name):
-        return answers.pop(0)
+        return servers(answers.pop(0))
 
-    endpoints = Endpoints(parse_endpoints("members:1"), resolve, Random(0), BackgroundTasks(asyncio.get_running_loop()))
+    endpoints = Endpoints([name], resolve, Random(seed), BackgroundTasks(asyncio.get_running_loop()))
     await endpoints.wait_resolved()
-    endpoints.find_returned()
-    endpoints.leave(endpoints.current)
-    await endpoints.wait_resolved()
-    assert endpoints.all == (FAR,)
-    endpoints.find_returned()
+    endpoints.current = servers(before)[-1]
+    endpoints.find_returned(lambda _: (AF_INET, ("10.0.0.3", 1)) if knows_peer else None)
     assert not endpoints.awaited
     await asyncio.sleep(0)
-    assert (endpoints.all, endpoints.current) == ((NEAR, FAR), FAR)
+    assert (endpoints.all, endpoints.current) == (tuple(servers(in_use)), servers(in_use)[-1])

@@ -586,7 +586,7 @@ class CallDispatcher:
         current = self._endpoints.current
         others = self._policy.begin_probe(current, self._endpoints.all, self.loop.time())
         if others is not None:
-            self._endpoints.find_returned()
+            self._endpoints.find_returned(self.peer_of)
         if others:
             self.background.start(self._probe(current, others), f"find a nearer endpoint than {current}")
 

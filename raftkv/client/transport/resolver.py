@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from random import Random
+from typing import Any
 
 from raftkv.client.transport.endpoint import ServerAddress, address_family, with_others
 from raftkv.client.transport.reconnecting_stream import BackgroundTasks
@@ -26,6 +27,8 @@ RESOLVE_WAIT_S = 0.25
 
 Resolve = Callable[[ServerAddress], Awaitable[Sequence[ServerAddress]]]
 """Returns the endpoints that a name stands for. Raises OSError, UnicodeError."""
+PeerOf = Callable[[ServerAddress], tuple[int, Any] | None]
+"""Returns the family and the socket address of the open connection to an endpoint, if that is known."""
 
 
 def servers_of(endpoint: ServerAddress, addresses: Addresses) -> list[ServerAddress]:
@@ -58,8 +61,8 @@ class Endpoints:
         self._servers: dict[ServerAddress, Sequence[ServerAddress]] = {endpoint: [endpoint] for endpoint in given}
         """For each given endpoint, those in use."""
         self._resolving: set[ServerAddress] = set()
-        self._most_servers: dict[ServerAddress, int] = {}
-        """For each name, the highest number that it has had."""
+        self._searching: set[ServerAddress] = set()
+        """The names that `find_returned` is resolving."""
         self._wait_until = 0.0
         self.awaited: list[asyncio.Task[None]] = []
         """The resolutions that calls still wait for, in `wait_resolved`."""
@@ -91,18 +94,31 @@ class Endpoints:
             order.insert(order.index(over) + 1, self.current)
             self.all = tuple(order)
 
-    def find_returned(self) -> None:
-        """Resolves the names that have lost servers, as one that lists only ready members does in a restart. No call waits."""
-        for name, servers in self._servers.items():
-            if self._resolve is not None and len(servers) < self._most_servers.get(name, 0):
-                self._background.start(self._add_returned(self._resolve, name), f"resolve {name}")
+    def find_returned(self, peer_of: PeerOf) -> None:
+        """Looks for new addresses, which a name that lists only ready members has after a restart.
 
-    async def _add_returned(self, resolve: Resolve, name: ServerAddress) -> None:
-        with suppress(OSError, UnicodeError, RuntimeError):
+        No call waits, and the client stays at its server, because no quorum has confirmed the others.
+        """
+        for name in self._servers:
+            if self._resolve is not None and address_family(name.host) is None and name not in self._searching:
+                self._searching.add(name)
+                self._background.start(self._add_returned(self._resolve, name, peer_of), f"resolve {name}")
+
+    async def _add_returned(self, resolve: Resolve, name: ServerAddress, peer_of: PeerOf) -> None:
+        try:
             servers = await resolve(name)
-            if len(servers) > len(self._servers.get(name, servers)):
-                self._servers[name] = servers
-                self._update(servers)
+        except (OSError, UnicodeError, RuntimeError):
+            return
+        finally:
+            self._searching.discard(name)
+        if name in servers or set(servers) <= set(self._servers.get(name, servers)):
+            return
+        current = self.current
+        if current == name and (peer := peer_of(name)) is not None:
+            current = replace(name, address=host_of(*peer))
+        if current in servers or self.current not in self._servers[name]:
+            self._servers[name] = servers
+            self._update([current])
 
     async def wait_resolved(self) -> None:
         """Returns when the names are resolved, or RESOLVE_WAIT_S after that has begun."""
@@ -138,7 +154,6 @@ class Endpoints:
     def _update(self, candidates: Sequence[ServerAddress]) -> None:
         """If the current endpoint is gone, one of `candidates` replaces it, of the address family that the system prefers."""
         self.all = with_others([server for servers in self._servers.values() for server in servers])
-        self._most_servers = {name: max(len(each), self._most_servers.get(name, 0)) for name, each in self._servers.items()}
         current = self.current
         if current not in self.all:
             preferred = address_family(candidates[0].address)
