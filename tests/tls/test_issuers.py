@@ -27,6 +27,16 @@ CASES = {
     "expired intermediate": ([LEAF, OLD_MIDDLE], [], [-1]),
     "expired intermediate below a valid root": ([LEAF, OLD_MIDDLE, ROOT], [], [-1]),
     "two copies of the intermediate": ([LEAF, OLD_MIDDLE, MIDDLE], [], [800]),
+    "longer-lived copy of an untrusted root": (
+        [LEAF, MIDDLE, issue("middle", 850, issue("other", 999), key=MIDDLE.key)],
+        [ROOT],
+        [800],
+    ),
+    "shorter-lived copy of an untrusted root": (
+        [LEAF, MIDDLE, issue("middle", 5, issue("other", 999), key=MIDDLE.key)],
+        [ROOT],
+        [800],
+    ),
     "two copies, and an old root": (
         [LEAF, issue("middle", -1, RETIRED, key=MIDDLE.key), MIDDLE, issue("root", -2, key=ROOT.key)],
         [],
