@@ -4,6 +4,7 @@ A test without a marker is in the suite `quick`, which `make test` runs. The mar
 to `make test-all`, or to `-m exhaustive`. `sampled(3)` does that to the cases of a test, except the first and every third after it.
 """
 
+import gc
 import os
 import platform
 from collections import Counter
@@ -67,6 +68,17 @@ def suite_of(markers):
 def pytest_addoption(parser):
     parser.addoption("--suite", choices=SUITES, action="append", help="Run only the tests of this suite. Can be repeated.")
     parser.addoption("--no-skips", action="store_true", help="Fail a skipped test, unless the machine cannot run it.")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Modules and test items live to the end, so the garbage collector need not scan them again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def pytest_ignore_collect(collection_path, config):

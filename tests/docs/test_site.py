@@ -12,6 +12,8 @@ from raftkv_cli.root import raftkv
 from tests.surface.surface import INTEGRATIONS, MODULES
 
 ROOT = Path(__file__).parents[2]
+MKDOCS = "import gc, runpy; gc.set_threshold(500_000); runpy.run_module('mkdocs', run_name='__main__')"
+"""With rare garbage collections, which saves time."""
 
 
 pytestmark = pytest.mark.timeout(600)
@@ -20,7 +22,7 @@ pytestmark = pytest.mark.timeout(600)
 
 def test_site(tmp_path: Path) -> None:
     """One test, because each worker that got one of several would build the site again."""
-    command = [sys.executable, "-m", "mkdocs", "build", "--strict", "--site-dir", str(tmp_path)]
+    command = [sys.executable, "-c", MKDOCS, "build", "--strict", "--site-dir", str(tmp_path)]
     environment = os.environ | {"NO_MKDOCS_2_WARNING": "1"}
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
