@@ -6,6 +6,7 @@ the rest of raftkv, before a job asks for this backend.
 
 import os
 import sys
+import threading
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
@@ -43,19 +44,20 @@ def _wrap_backends() -> None:
 
 
 def _adopt(create_native: Creator, parameters: Any) -> Any:
+    value = os.environ.get(ADOPT, "")
     if not wants_adoption():
         return create_native(parameters)
     decline = partial(_decline, parameters, create_native)
     if parameters.backend not in {"static", "c10d"}:
         return decline(f"its backend is {parameters.backend}, not static or c10d")
-    if sys.platform != "linux":
-        return decline("adoption needs Linux")
+    if sys.platform != "linux" or threading.current_thread() is not threading.main_thread():  # threads share the environment
+        return decline("adoption needs Linux, and an agent in the main thread")
     try:
         from raftkv.torch._adopt.handler import create_handler  # noqa: PLC0415  # see the module's docstring
     except Exception as error:  # noqa: BLE001  # such as protobuf's, if the training pins an old version
         reason = f"raftkv cannot be imported: {error!r}"
     else:
-        return create_handler(parameters, os.environ[ADOPT], decline)
+        return create_handler(parameters, value, decline)
     return decline(reason)
 
 
@@ -63,10 +65,11 @@ def _decline(parameters: Any, create_native: Creator, reason: str, store: object
     """Returns torch's own handler. `store` stays open until its end, because other agents are connected to it."""
     log_declined(reason)
     handler, kept = create_native(parameters), [store]
-    value, shutdown = os.environ.pop(ADOPT), weakref.WeakMethod(handler.shutdown)  # a cycle would keep its port open
+    value, shutdown = os.environ.pop(ADOPT, ""), weakref.WeakMethod(handler.shutdown)  # a cycle would keep its port open
 
     def restore_and_shut_down() -> Any:
-        os.environ[ADOPT] = value
+        if value:
+            os.environ[ADOPT] = value
         kept.clear()
         return (method := shutdown()) and method()
 

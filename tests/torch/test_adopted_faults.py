@@ -242,6 +242,14 @@ def test_elastic_launch_grows_and_shrinks(unchanged):
 
 
 @exhaustive
+def test_elastic_launch_keeps_a_node_beyond_its_minimum_that_cannot_adopt(unchanged):
+    form = C10D.replace("--nnodes 2", "--nnodes 1:2 --max-restarts 1")
+    master = unchanged.start(form, 0)
+    master.until_said("waiting for 1 of 2 nodes")
+    assert outcome([master, unchanged.start(form, 1, **SECRET)]) == SUCCESS
+
+
+@exhaustive
 def test_static_timeout_limits_a_wait_that_names_possible_causes(unchanged):
     node = unchanged.start(f"{STATIC} --rdzv_conf timeout=11", 0)
     assert outcome([node]) == "exit 1"

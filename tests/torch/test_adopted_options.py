@@ -4,6 +4,7 @@ import inspect
 import os
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from torch.distributed.elastic.rendezvous import RendezvousParameters, c10d_rendezvous_backend
@@ -124,6 +125,12 @@ def test_launcher_of_an_old_torch_declines(monkeypatch, capsys, program, lines):
     monkeypatch.setattr("sys.orig_argv", ["python", program])
     _torch_version.refuse_old_launcher()
     assert capsys.readouterr().err.count("declined") == lines
+
+
+def test_agent_in_another_thread_declines(create, capsys):
+    with ThreadPoolExecutor() as pool:
+        pool.submit(create, "1").result()
+    assert "main thread" in capsys.readouterr().err
 
 
 def test_torch_has_the_names_and_values_that_adoption_uses():

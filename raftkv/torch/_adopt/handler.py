@@ -125,7 +125,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         self._resources.callback(_restore_variables, dict(os.environ))
         if handshake.is_master:
             self._resources.callback(lambda: run_on_loop(self._wait_for_other_agents()))
-        del os.environ[ADOPT]
+        os.environ.pop(ADOPT, None)
         os.environ[JOB_NAMING] = "given" if launch.options.text("job") else "generated"
         log_line(_announcement(launch, adoption))
         if launch.ignored:

@@ -3,8 +3,8 @@
     (no state) -> GATHERING -> OFFERED -> ADOPTED
          '------------'-----------'-----> DECLINED
 
-    GATHERING    the master waits for the arrivals of min_nodes agents
-    OFFERED      its member runs, and it waits until as many agents have reached that
+    GATHERING    the master waits for the arrivals of min_nodes agents, and briefly for those of max_nodes
+    OFFERED      its member runs, and it waits until those agents have reached that
     DECLINED     torch's own handlers take over the same store
 
 Each transition is a compare-and-set. Any agent may decline, and an agent without raftkv does so by writing torch's keys.
@@ -33,11 +33,13 @@ from raftkv.embed.settings import SECRET
 from raftkv.errors import RaftKVError
 from raftkv.log_line import log_line
 from raftkv.torch._adopt.launch import Launch
-from raftkv.torch._adopt.master import Offer, reach_member, start_member
+from raftkv.torch._adopt.master import REACH_S, Offer, reach_member, start_member
 
 POLL_S = 0.05
 STATE_S = 2.0
 """A master that adopts sets the state as soon as its store is open. After this time, it counts as one that does not."""
+MAX_LAST_CALL_S = 30.0
+"""The job's own last call follows, so a long one is not waited for twice."""
 C10D_STATE = "torch.rendezvous."
 """With the run id: the key that an agent of c10d creates first."""
 MISSING = f"{ADOPT} or the package raftkv may be missing on"
@@ -135,13 +137,14 @@ class Handshake:
         self._arrive()
         self._store.add(self._reached_key, 1)
         self._advance(Phase.GATHERING)
-        self._until(lambda: self._has_enough(len(self._arrivals())))
+        last_call_s = min(self.launch.settings.last_call_ms / 1000, MAX_LAST_CALL_S)
+        self._gather(lambda: len(self._arrivals()), self.launch.max_nodes, last_call_s)
         arrivals = self._arrivals()
         if other := next((each for each in arrivals if each.settings != self.own.settings), None):
             self._decline(f"{other.address} differs from the master in --nnodes, in a job option, or in having {SECRET}")
         offer, access = start_member(self.launch, {each.master for each in arrivals}, resources)
         self._advance(Phase.OFFERED, json.dumps(offer))
-        self._until(lambda: self._has_enough(self._store.add(self._reached_key, 0)))
+        self._gather(lambda: self._store.add(self._reached_key, 0), min(len(arrivals), self.launch.max_nodes), 2 * REACH_S)
         self._advance(Phase.ADOPTED, json.dumps(offer))
         if not self.launch.is_static:  # a late agent of c10d fails on this state, instead of forming a second world
             self._store.set(self._c10d_key, "x")
@@ -153,17 +156,22 @@ class Handshake:
         if not self._state:
             self._advance(Phase.DECLINED, f"the store at the command's port serves another job, or {MISSING} the master")
         self._arrive()
-        self._awaited = f"all of {self.launch.min_nodes} nodes"
+        self._awaited = "the other nodes"
         self._until(lambda: self._phase != Phase.GATHERING)
+        self._awaited = f"all nodes to reach the member's port {self._offer().port}"
         access = reach_member(self.launch, self._offer(), resources)
         self._store.add(self._reached_key, 1)
         self._until(lambda: self._phase == Phase.ADOPTED)
         return access
 
-    def _has_enough(self, agents: int) -> bool:
+    def _gather(self, count: Callable[[], int], wanted: int, last_call_s: float) -> None:
+        self._until(lambda: self._has_enough(count(), self.launch.min_nodes))
+        ends_at = CLOCK.now() + min(last_call_s, (self._deadline - CLOCK.now()) / 2)
+        self._until(lambda: self._has_enough(count(), wanted) or CLOCK.now() > ends_at)
+
+    def _has_enough(self, agents: int, needed: int) -> bool:
         if self._store.num_keys() > len(self._keys) if self.launch.is_static else self._store.check([self._c10d_key]):
             self._decline(f"another agent does not adopt it: {MISSING} its node")
-        needed = self.launch.min_nodes
         self._awaited = f"{needed - agents} of {needed} nodes"
         return agents >= needed
 
@@ -213,9 +221,10 @@ class Handshake:
         while True:
             if self._state or self._store.check([self._state_key]):
                 self._take(self._store.get(self._state_key))
+            is_late = CLOCK.now() > self._deadline
             if condition():
                 return
-            if CLOCK.now() > self._deadline:
+            if is_late:
                 raise RendezvousTimeoutError(f"timed out after {self.launch.options['join_timeout']:g} s, {self._account()}")
             time.sleep(POLL_S)
 
