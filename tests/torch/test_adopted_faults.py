@@ -25,6 +25,12 @@ from raftkv.torch import checkpoint
 for step in checkpoint.steps({"model": torch.nn.Linear(1, 1)}, "saves", total=int(os.environ["STEPS"]), every=1):
     print(f"trained {step}.")
 """
+HANGS = """
+import signal, torch.distributed as dist
+dist.init_process_group("gloo")
+dist.barrier()
+signal.pause() if dist.get_rank() else dist.barrier()
+"""
 TWICE = """
 import os, sys
 from torch.distributed import run
@@ -120,7 +126,7 @@ def test_job_keeps_its_outcome_without_its_member(unchanged, code, expected):
 @pytest.mark.parametrize("failing", [0, 1])
 def test_final_save_outlasts_the_failure_of_another_node(unchanged, failing):
     work = f"await fail; [ $RANK = {failing} ] && exit 3; await end; note saved"
-    both = unchanged.running(STATIC, work=work, TORCH_ELASTIC_SHUTDOWN_TIMEOUT="1")
+    both = unchanged.running(STATIC, "standstill_timeout=1h", work, TORCH_ELASTIC_SHUTDOWN_TIMEOUT="1")
     unchanged.touch("fail")
     assert both[failing].wait() == 1
     assert not both[1 - failing].ended_within(5)
@@ -247,6 +253,32 @@ def test_elastic_launch_keeps_a_node_beyond_its_minimum_that_cannot_adopt(unchan
     master = unchanged.start(form, 0)
     master.until_said("waiting for 1 of 2 nodes")
     assert outcome([master, unchanged.start(form, 1, **SECRET)]) == SUCCESS
+
+
+@exhaustive
+def test_all_nodes_see_one_restart_count_and_each_keeps_its_own_limit(unchanged):
+    work = "n=$TORCHELASTIC_RESTART_COUNT; note $n; touch $n.$RANK; await $n.0; await $n.1; [ $n != $RANK ]"
+    assert outcome(unchanged.both(STATIC, "restarts=1", work)) == "0/2 0 0/2 1 0/2 2 exit 0; 1/2 0 1/2 1 1/2 2 exit 0"
+
+
+@exhaustive
+def test_second_launch_with_the_same_id_does_not_share_the_success_of_the_first(unchanged):
+    form = "--rdzv_backend c10d --rdzv_endpoint localhost:{port}"
+    first = unchanged.start(form, 0, work="await end")
+    first.until_ran()
+    second = unchanged.start(form, 1)
+    second.until_said("is a spare")
+    unchanged.touch("end")
+    assert outcome([first, second]) == "0/1 exit 0; exit 1"
+
+
+@exhaustive
+def test_requested_timeout_also_ends_the_node_that_hangs(unchanged):
+    Path(unchanged.folder, "hangs.py").write_text(HANGS)
+    both = unchanged.both(
+        STATIC, "standstill_after=2,standstill_timeout=4", program="hangs.py", TORCH_ELASTIC_SHUTDOWN_TIMEOUT="1"
+    )
+    assert outcome(both) == "exit 1; exit 1"
 
 
 @exhaustive

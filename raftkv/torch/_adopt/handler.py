@@ -7,13 +7,14 @@ another node's worker fails it   the workers have shutdown_timeout       they go
 the job pauses                   exit code 0                             exit code 1
 the master ends                  -                                       the other agents fail
 """
+# ruff: noqa: SLF001 (torch's agent has no hooks)
 
 import asyncio
 import os
 import shlex
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from torch.distributed import TCPStore
 from torch.distributed.elastic.rendezvous import (
@@ -117,6 +118,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         self._workers_store: TCPStore | None = None
         """On rank 0 of c10d. Under the static backend, the workers use that of the handshake."""
         self._store_address = RendezvousStoreInfo("", 0)
+        self._restart_count = 0
         self._has_started = False
         self._has_announced_failure = False
         self._master_has_ended = False
@@ -139,7 +141,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
 
     def next_rendezvous(self) -> RendezvousInfo:
         if self._hooks is None and (agent := calling_agent()) is not None:
-            agent.get_worker_group().spec.max_restarts = agent._remaining_restarts = self._launch.restarts  # noqa: SLF001
+            self._set_restarts(agent)
         joined = super().next_rendezvous()
         if self._has_started:
             log_line("restarting the workers: the script runs from its top, and must load its own checkpoint")
@@ -152,6 +154,23 @@ class AdoptedRendezvous(RaftkvRendezvous):
         return super().num_nodes_waiting()
 
     # --- rounds
+
+    def _set_restarts(self, agent: Any) -> None:
+        """Torch derives TORCHELASTIC_RESTART_COUNT from the agent's remaining restarts, which only a failure of its own workers lowers.
+
+        Here the other nodes restart before their workers fail, but a script may resume only if that count is above 0.
+        """
+        agent.get_worker_group().spec.max_restarts = agent._remaining_restarts = self._launch.restarts
+        start = agent._start_workers
+
+        def start_with_common_count(group: Any) -> Any:
+            remaining, agent._remaining_restarts = agent._remaining_restarts, self._launch.restarts - self._restart_count
+            try:
+                return start(group)
+            finally:
+                agent._remaining_restarts = remaining
+
+        agent._start_workers = start_with_common_count
 
     def _next_round(self) -> Round:
         agent = self._membership.joined()
@@ -180,6 +199,8 @@ class AdoptedRendezvous(RaftkvRendezvous):
         except RoundOverError:
             return False
         self._store_address = RendezvousStoreInfo(host, int(port))
+        is_elastic = self._launch.min_nodes < self._launch.max_nodes  # as under torch, resizing does not count
+        self._restart_count = world.restarts if is_elastic else world.number - 1
         return super()._prepare_round(store, world, participant)
 
     def _serve_workers(self, world: Round) -> str:
@@ -198,9 +219,11 @@ class AdoptedRendezvous(RaftkvRendezvous):
             return False
         participant = self._membership.joined().value.participant
         is_of_this_round = participant.round is not None and participant.round.number == status.round
-        if status.exit_code or end_of(status).kind not in FAILURES or not is_of_this_round:
+        end = end_of(status)
+        if status.exit_code or end.kind not in FAILURES or not is_of_this_round:
             return False
-        if self._options["shutdown_timeout"] is not None:
+        has_timed_out = self._options["standstill_timeout"] and (end.wait or end.gave_up)
+        if has_timed_out or self._options["shutdown_timeout"] is not None:
             return super()._lets_workers_finish()
         if not self._has_announced_failure:
             self._has_announced_failure = True
@@ -227,8 +250,8 @@ class AdoptedRendezvous(RaftkvRendezvous):
         """In place of another round."""
         status, job = self._membership.status or pb.JobStatus(), self._job
         if status.outcome == pb.SUCCEEDED:
-            self._exits.check_own_run(status, "has succeeded")
-            self._exits.exit(Outcome.OTHERS_SUCCEEDED, f"raftkv: job {job} has succeeded without this node")
+            outcome = Outcome.OTHERS_SUCCEEDED if self._has_started else Outcome.RAN_NOTHING  # it may be another launch
+            self._exits.exit(outcome, f"raftkv: job {job} has succeeded without this node")
         if self.is_closed() or self._membership.has_left:
             text = f"job {job} has ended: {status.reason}"
         elif self._master_has_ended:
