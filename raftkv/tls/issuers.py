@@ -56,20 +56,23 @@ def _issuers(presented: Sequence[x509.Certificate], trusted: Sequence[x509.Certi
     """A best-first search that visits each certificate once."""
     chains = [[presented[0]]]
     seen = {presented[0]}
-    untrusted: list[x509.Certificate] = []
+    # If a longer-lived chain ends at no trusted CA, the peers may trust another copy of any higher CA, or ignore a cross-signature.
+    # Then only the direct issuer counts, in the copy that leads to a trusted CA if there is one.
+    direct: list[x509.Certificate] = []
     while chains:
         chains.sort(key=lambda chain: min(map(_expiry, chain[1:]), default=inf))
         chain = chains.pop()
         last = chain[-1]
         signers = [] if _is_root(last) else _signers(last, trusted) or _signers(last, presented)
         if not signers and last in trusted:
-            return chain[1:]
-        if not signers:
-            untrusted = untrusted or chain
+            return chain[1:2] if direct else chain[1:]
+        if not signers and not direct:
+            direct = [each for each in chain[1:2] if not _is_root(each)]
+            if not direct:
+                break
         chains += [[*chain, each] for each in signers if each not in seen]
         seen.update(signers)
-    # The peers may trust another copy of any higher CA, or ignore a cross-signature.
-    return [each for each in untrusted[1:2] if not _is_root(each)]
+    return direct
 
 
 def _is_root(certificate: x509.Certificate) -> bool:

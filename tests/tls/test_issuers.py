@@ -26,6 +26,11 @@ CASES = {
     "old copy of the root in the chain": ([issue("leaf", 365, ROOT), BEFORE_RENEWAL], [], []),
     "expired intermediate": ([LEAF, OLD_MIDDLE], [], [-1]),
     "expired intermediate below a valid root": ([LEAF, OLD_MIDDLE, ROOT], [], [-1]),
+    "cross-signature of a retired root in the bundle": (
+        [LEAF, MIDDLE, ROOT, issue("root", -1, RETIRED, key=ROOT.key)],
+        [RETIRED, issue("clients", 999)],
+        [800],
+    ),
     "two copies of the intermediate": ([LEAF, OLD_MIDDLE, MIDDLE], [], [800]),
     "longer-lived copy of an untrusted root": (
         [LEAF, MIDDLE, issue("middle", 850, issue("other", 999), key=MIDDLE.key)],
