@@ -282,6 +282,14 @@ def test_requested_timeout_also_ends_the_node_that_hangs(unchanged):
 
 
 @exhaustive
+def test_keys_that_a_worker_has_written_to_the_member_are_saved(unchanged):
+    node = unchanged.start("--standalone", 0, work=f"{shlex.join(RAFTKV)} put result 42", **SECRET)
+    assert outcome([node]) == "0/1 exit 0"
+    (file,) = node.said(r"WARNING.* saved to (\S+snapshot)")
+    subprocess.run([*RAFTKV, "snapshot", "status", file], check=True)
+
+
+@exhaustive
 def test_static_timeout_limits_a_wait_that_names_possible_causes(unchanged):
     node = unchanged.start(f"{STATIC} --rdzv_conf timeout=11", 0)
     assert outcome([node]) == "exit 1"
@@ -311,3 +319,4 @@ def test_next_launch_resumes_only_on_request(unchanged):
     assert launch("1", 3)[1] == 3
     assert launch("1", 3, RAFTKV_RESUME_FROM=first)[1] == 1
     assert [launch("job=llama", steps) for steps in (2, 3)] == [("llama", 2), ("llama", 1)]
+    unchanged.check_clean()

@@ -27,6 +27,8 @@ DEFAULTS = {
     "disconnect_grace": "3s",  # after a pause of the master, the other agents have to reconnect
     "finish_timeout": "5m",  # that of torch's exit barrier
 }
+DEFAULTS_OF_ONE_NODE = DEFAULTS | {"ttl": "8760h"}
+"""No other node waits for a paused agent."""
 IMPLIED = {"embed": True, "master_addr": "rank0"}
 """True of every adopted launch, so they are accepted."""
 RESERVED = frozenset({*EMBED_OPTIONS, "master_addr"} - {"embed_dir"})
@@ -50,7 +52,7 @@ class Launch:
         """Options of the command that neither backend has."""
         if self.is_static:
             of_command |= {"join_timeout": command.get("timeout", TORCHS_TIMEOUT), "rank_order": "natural"}
-        self._given = DEFAULTS | of_command | of_variable
+        self._given = (DEFAULTS_OF_ONE_NODE if command.max_nodes == 1 else DEFAULTS) | of_command | of_variable
         self.options = options = Options(self._given, label, _ALL_OPTIONS)
         self.restarts: int = max_restarts if options["restarts"] is None else options["restarts"]
         self.max_nodes: int = command.max_nodes
