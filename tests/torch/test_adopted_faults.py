@@ -63,6 +63,7 @@ def test_without_restarts_a_lost_agent_fails_all_and_no_worker_starts_twice(unch
         both[each].send_signal(sent)
     codes = [-9 if each in victims and sent == signal.SIGKILL else 1 for each in range(2)]
     assert outcome(both) == f"0/2 exit {codes[0]}; 1/2 exit {codes[1]}"
+    assert not any(each.said("first cause: \\S+ failed") for each in both)
     unchanged.check_clean()
 
 
@@ -130,6 +131,9 @@ def test_final_save_outlasts_the_failure_of_another_node(unchanged, failing):
     unchanged.touch("fail")
     assert both[failing].wait() == 1
     assert not both[1 - failing].ended_within(5)
+    if failing:
+        next_launch = unchanged.start(STATIC, 1)
+        assert (outcome([next_launch]), next_launch.said("adopted this")) == ("exit 1", [])
     unchanged.touch("end")
     assert outcome([both[1 - failing]]) == f"{1 - failing}/2 saved exit 1"
     assert all(each.said(f"first cause.*rank {failing} .*exit code 3") for each in both)
@@ -287,6 +291,21 @@ def test_keys_that_a_worker_has_written_to_the_member_are_saved(unchanged):
     assert outcome([node]) == "0/1 exit 0"
     (file,) = node.said(r"WARNING.* saved to (\S+snapshot)")
     subprocess.run([*RAFTKV, "snapshot", "status", file], check=True)
+
+
+@exhaustive
+@pytest.mark.parametrize("saver", [0, 1])
+def test_save_after_sigterm_gets_no_second_signal_if_another_node_had_its_own_first(unchanged, saver):
+    work = f"[ $RANK = {saver} ] && trap 'trap - TERM; note saving; await end; note saved; exit' TERM; note ready; await end"
+    both = unchanged.both(STATIC, work=work)
+    for each in both:
+        each.until_ran(2)
+    both[1 - saver].process.terminate()
+    both[saver].until_ran(3)
+    both[saver].process.terminate()
+    assert not both[saver].ended_within(2)
+    unchanged.touch("end")
+    assert outcome([both[saver]]) == f"{saver}/2 ready saving saved exit 1"
 
 
 @exhaustive

@@ -12,6 +12,7 @@ the master ends                  -                                       the oth
 import asyncio
 import os
 import shlex
+import signal
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from typing import Any, NoReturn
@@ -45,7 +46,7 @@ from raftkv.torch._adopt.exit_barrier import outcome_or_barrier
 from raftkv.torch._adopt.handshake import POLL_S, Adoption, Declined, Handshake, serve_store
 from raftkv.torch._adopt.launch import Launch
 from raftkv.torch._adopt.master import REACH_S, master_ended
-from raftkv.torch._launch.agent import State
+from raftkv.torch._launch.agent import SHUTDOWN_TIMEOUT_S, State, signals_deferred
 from raftkv.torch._launch.exits import Exits, Outcome
 from raftkv.torch._launch.handler import RaftkvRendezvous
 from raftkv.torch._launch.launcher import calling_agent, calling_config, without_traceback
@@ -142,6 +143,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
     def next_rendezvous(self) -> RendezvousInfo:
         if self._hooks is None and (agent := calling_agent()) is not None:
             self._set_restarts(agent)
+            self._protect_stops(agent)
         joined = super().next_rendezvous()
         if self._has_started:
             log_line("restarting the workers: the script runs from its top, and must load its own checkpoint")
@@ -172,6 +174,29 @@ class AdoptedRendezvous(RaftkvRendezvous):
 
         agent._start_workers = start_with_common_count
 
+    def _protect_stops(self, agent: Any) -> None:
+        """If a scheduler's SIGTERM reaches another node first, these workers are already saving when it arrives here.
+
+        They get the time that the signal would have given them, and no second signal, which many scripts take for an order to exit.
+        """
+        stop = agent._stop_workers
+        timeout_s = self._options["shutdown_timeout"] or getattr(agent, "_shutdown_timeout", SHUTDOWN_TIMEOUT_S)
+
+        def stop_undisturbed(*args: Any, **options: Any) -> None:
+            with signals_deferred():
+                if self._master_has_ended or self._has_node_left():
+                    agent._pcontext.close(signal.SIGTERM, timeout_s)
+                stop(*args, **options)
+
+        agent._stop_workers = stop_undisturbed
+
+    def _has_node_left(self) -> bool:
+        """Whether that has ended the round, or the job was closed without a failed worker, as `_fail_job` does."""
+        status = self._membership.status
+        if status is None or status.token:
+            return False
+        return end_of(status).kind == pb.End.LEFT or (self.is_closed() and end_of(status).kind not in FAILURES)
+
     def _next_round(self) -> Round:
         agent = self._membership.joined()
         status = self._membership.status
@@ -180,6 +205,8 @@ class AdoptedRendezvous(RaftkvRendezvous):
                 self._leave()
                 self._exits.exit(Outcome.PREEMPTED, f"raftkv: job {status.job} has not finished: {printable(status.reason)}")
                 self._end()
+            if not self._launch.restarts and not self.is_closed() and self._has_node_left():
+                agent.run(_fail_job(agent.value.client, agent.value.participant, status.reason))
             if not self._launch.restarts or self.is_closed():
                 self._end()
         try:
@@ -227,7 +254,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
             return super()._lets_workers_finish()
         if not self._has_announced_failure:
             self._has_announced_failure = True
-            log_line(f"{printable(status.reason)}. The workers of this node go on until they end")
+            log_line(f"{printable(status.reason)}. The workers of this node may still finish")
             self._diagnosis.examine(participant)
         return True
 
@@ -296,6 +323,14 @@ class AdoptedRendezvous(RaftkvRendezvous):
                         if status.token > last.token or (status.phase == pb.GATHERING and status.ready and not status.awaited):
                             return  # they only wait for another round
                         await asyncio.sleep(POLL_S)
+
+
+async def _fail_job(client: Client, participant: Participant, reason: str) -> None:
+    """Otherwise the error with which this agent ends would count as the cause."""
+    with suppress(RaftKVError, TimeoutError):
+        async with asyncio.timeout(REACH_S):
+            await client.rendezvous(participant.job).close(reason, outcome=pb.FAILED)
+            await participant.until(lambda status: status.phase == pb.CLOSED)
 
 
 def _announcement(launch: Launch, adoption: Adoption) -> str:

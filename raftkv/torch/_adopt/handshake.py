@@ -106,7 +106,7 @@ class Handshake:
                     access = self._lead(resources) if self.is_master else self._follow(resources)
                 except (RaftKVError, OSError, ImportError, ValueError) as error:
                     self._decline(f"on {self.own.address}: {error}")
-                    raise RendezvousConnectionError(f"the other agents have adopted this launch, but {error}") from None
+                    raise RendezvousConnectionError(f"the master has adopted a launch, but {error}") from None
                 return Adoption(self._offer().job, access, self._slot())
         except DistError as error:
             reason = str(error).partition("\n")[0]

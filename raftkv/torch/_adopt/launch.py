@@ -103,6 +103,7 @@ class Launch:
         """The parameters of the same launch with `--rdzv-backend raftkv`."""
         config = {name: value for name, value in self._given.items() if name in OPTIONS and name not in EMBED_OPTIONS}
         config.setdefault("slot", slot)
+        config.setdefault("scheduler_job", job)  # the member has only this run
         return RendezvousParameters("raftkv", endpoint, job, self.min_nodes, self.max_nodes, self.command.local_addr, **config)
 
     def _is_usable(self, name: str, value: Any) -> bool:

@@ -23,6 +23,7 @@ from raftkv.embed.secret import certificates_from
 from raftkv.embed.settings import SECRET, EmbedSettings, embed_settings
 from raftkv.errors import ConfigError, RaftKVError
 from raftkv.log_line import log_line
+from raftkv.pb import rendezvous as pb
 from raftkv.tcp_keepalive import enable_keepalive
 from raftkv.torch._adopt.launch import Launch, label
 from raftkv.torch._launch.round_store import LOCAL
@@ -170,10 +171,15 @@ def _checked_access(host: str, offer: Offer, tls: TLSConfig | None) -> Access:
     endpoint = f"[{host}]:{offer.port}" if ":" in host else f"{host}:{offer.port}"
     try:
         with BlockingClient(endpoint, tls=tls, timeout=REACH_S) as client:
-            if all(each.name.endswith(f"@{offer.cluster}") for each in client.members().members):
-                return Access(endpoint, tls=tls)
-        problem = "another cluster responds"
+            is_own = all(each.name.endswith(f"@{offer.cluster}") for each in client.members().members)
+            has_ended = is_own and client.rendezvous(offer.job).status().phase == pb.CLOSED
     except RaftKVError as error:
         problem = str(error)
+    else:
+        if has_ended:
+            raise ConfigError(f"its job {offer.job} has ended. Start the next launch after its master has exited")
+        if is_own:
+            return Access(endpoint, tls=tls)
+        problem = "another cluster responds"
     secret = "" if tls is None else f", and give all nodes the same {SECRET}"
     raise ConfigError(f"the member's port {endpoint} is unreachable ({problem}). Choose an open one with port=N{secret}")

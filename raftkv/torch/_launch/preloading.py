@@ -28,6 +28,7 @@ from torch.distributed.elastic.agent.server.api import SimpleElasticAgent
 
 from raftkv.client import Client
 from raftkv.client.jobs.participant import Participant
+from raftkv.client.jobs.worker import JOB_NAMING
 from raftkv.clock import SystemClock
 from raftkv.log_line import log_line
 from raftkv.observer import sitecustomize as observer
@@ -307,7 +308,8 @@ class ImportHint:
         # A worker that has imported a module of the option could not be forked, and has logged the reason.
         if slow and set(slow).isdisjoint(self._preloaded):
             option = ";".join([*self._preloaded, *slow])
+            options = "RAFTKV_ADOPT" if JOB_NAMING in os.environ else "--rdzv-conf"
             log_line(
                 f"the imports of a restarted worker took more than {observer.SLOW_IMPORTS_S:g} s. "
-                f"To do them only once, add to --rdzv-conf: 'preload={option}'"
+                f"To do them only once, add to {options}: 'preload={option}'"
             )
