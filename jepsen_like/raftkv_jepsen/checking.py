@@ -9,10 +9,10 @@ from raftkv_jepsen.coverage import require_response, skipped_by
 from raftkv_jepsen.custom_model import check_custom, load_model
 from raftkv_jepsen.errors import HistoryError, JepsenError, ModelError
 from raftkv_jepsen.formats import independent, jepsen
-from raftkv_jepsen.history import History
+from raftkv_jepsen.history import History, LoadedHistory
 from raftkv_jepsen.models import MODELS, Model
 from raftkv_jepsen.order import by_time, find_contradiction
-from raftkv_jepsen.verdict import Validity, Verdict
+from raftkv_jepsen.verdict import HistoryVerdict, Validity, Verdict, with_history
 
 _MALFORMED = (TypeError, ValueError, LookupError, AttributeError)
 """The exceptions of a checker for a nested value of the wrong shape."""
@@ -29,16 +29,18 @@ def find_model(model: object) -> str | Model:
     return model.name if type(model) in MODELS.values() else model
 
 
-def check_in_order(model: str | Model, request: CheckRequest, *, by_key: bool | None, warn: Callable[[str], None]) -> Verdict:
+def check_in_order(
+    model: str | Model, request: CheckRequest, *, by_key: bool | None, warn: Callable[[str], None]
+) -> HistoryVerdict:
     """Checks the events in their order. Times that contradict it only cause a warning, because the clocks may be skewed.
 
     Raises:
         JepsenError: as `_check_by_key`, or the history is a concatenation of logs, and its times give the opposite verdict.
     """
     history = request.history
-    found = None if history.has_chosen_order else find_contradiction(history.events)
-    # Jepsen's threads read the clock before they append, so its times go back by up to milliseconds.
-    if found is None or (history.format in jepsen.FORMATS and not found.is_concatenation):
+    has_chosen_order = isinstance(history, LoadedHistory) and history.has_chosen_order
+    found = None if has_chosen_order else find_contradiction(history.events, allow_jitter=history.format in jepsen.FORMATS)
+    if found is None:
         return _check_by_key(model, request, by_key=by_key)
     problem = f"time goes back at {history.lines()[found.position]}"
     advice = "pass --order time if all times come from one clock, or --order lines if the lines are in real-time order"
@@ -60,7 +62,7 @@ def _validity_by_time(model: str | Model, request: CheckRequest, *, by_key: bool
         return Validity.UNKNOWN
 
 
-def _check_by_key(model: str | Model, request: CheckRequest, *, by_key: bool | None) -> Verdict:
+def _check_by_key(model: str | Model, request: CheckRequest, *, by_key: bool | None) -> HistoryVerdict:
     """Returns the verdict, with the history as it was checked. `by_key`: whether it has independent keys; None: detect that.
 
     Raises:
@@ -88,10 +90,10 @@ def _differs_by_key(model: str | Model, request: CheckRequest, verdict: Verdict)
         return False
 
 
-def _check(model: str | Model, request: CheckRequest) -> Verdict:
+def _check(model: str | Model, request: CheckRequest) -> HistoryVerdict:
     history = request.history
     if isinstance(model, Model):
-        return replace(check_custom(model, request), history=history)
+        return with_history(check_custom(model, request), history)
     skipped = skipped_by(model, history)
     try:
         verdict = CHECKERS[model](request)
@@ -104,7 +106,7 @@ def _check(model: str | Model, request: CheckRequest) -> Verdict:
         raise HistoryError(f"{place} has a value of the wrong shape ({error!r:.200})") from error
     if verdict.validity is not Validity.VIOLATION:  # the log alone may show one
         require_response(model, history)
-    return replace(verdict, history=replace(history, skipped=[*history.skipped, *skipped]))
+    return with_history(verdict, replace(history, skipped=[*history.skipped, *skipped]))
 
 
 def _first_malformed(model: str, request: CheckRequest) -> str:

@@ -119,7 +119,6 @@ def check(  # noqa: PLR0917  (click passes them by name)
         verdict = check_in_order(found, request, by_key=independent, warn=lambda text: echo(f"Warning: {text}", err=True))
     if html is not None:
         write_report(verdict, html, title=", ".join(file.name for file in files))
-    assert verdict.history is not None
     _show(verdict, verdict.history, clock.now() - begun)
     sys.exit(verdict.validity.exit_code)
 

@@ -3,6 +3,7 @@
 import sys
 import traceback
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from copy import copy
 from functools import partial
 from importlib import import_module
@@ -10,6 +11,7 @@ from pathlib import Path
 
 from raftkv_jepsen.checkers import CheckRequest
 from raftkv_jepsen.errors import HistoryError, ModelError
+from raftkv_jepsen.history import Operation
 from raftkv_jepsen.linearizability import check_linearizable
 from raftkv_jepsen.models.model import Action, Model, State, failing_operation
 from raftkv_jepsen.verdict import Verdict
@@ -41,6 +43,7 @@ def check_custom(model: Model, request: CheckRequest) -> Verdict:
             raise HistoryError(f"{history.lines()[each.end]}: {history.events[each.end].f!r:.60} completes {each!s:.200}")
     try:
         _require_hashable(model.initial(), "initial")
+        _reject_ok_and_state(model, history.operations)
         guarded = copy(model)
         vars(guarded)["step"] = partial(_checked_step, model)
         verdict = check_linearizable(history.operations, guarded, request.budget, request.executor)
@@ -54,6 +57,26 @@ def check_custom(model: Model, request: CheckRequest) -> Verdict:
     if not has_response:
         raise ModelError(f"model {name} has nothing to check in this history: no operation has both a response and an action")
     return verdict
+
+
+def _reject_ok_and_state(model: Model, operations: list[Operation]) -> None:
+    """Porcupine's `return ok, state` would count as two states, and accept any history.
+
+    One such tuple may well be two states, so this rejects only a model that returns one for every operation.
+    """
+    example = None
+    for operation in operations:
+        with suppress(Exception):  # the operation may never meet the initial state
+            action = model.action(operation)
+            if action is None:
+                continue
+            returned = model.step(model.initial(), action)
+            if not (isinstance(returned, tuple) and len(returned) == 2 and isinstance(returned[0], bool)):
+                return
+            if returned[1] is not (not returned[0]):  # True and False are the two states of a flag
+                example = returned
+    if example is not None:
+        raise ModelError(f"step() must return a list of states, not the tuple {example!r:.100}: return [state] if ok else []")
 
 
 def _checked_step(model: Model, state: State, action: Action) -> list[State]:

@@ -3,9 +3,9 @@
 Both are computed after the search, so a check without a report does not pay for them.
 """
 
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-from os.path import commonprefix
 from typing import Any
 
 from raftkv_jepsen.formats import independent
@@ -39,20 +39,21 @@ class UnacknowledgedWrite:
     error: str | None
 
 
-def steps(verdict: Verdict) -> list[Step]:
+def steps(verdict: Verdict, model: Model | None) -> list[Step]:
     """Returns the last steps of the prefix, as many as the limits allow, and then the impossible operation."""
-    states = [] if verdict.model is None else _states(verdict.model, verdict.prefix)
+    states = [] if model is None else _states(model, verdict.prefix)
     found = []
-    after = _format(states[-1]) if states else ""
+    texts: dict[int, str] = {}
+    after = _format(states[-1], texts) if states else ""
     if verdict.impossible is not None:
         result = "impossible"
-        if verdict.model is not None and states and verdict.model.step(states[-1], verdict.model.action(verdict.impossible)):
+        if model is not None and states and model.step(states[-1], model.action(verdict.impossible)):
             result = "contradicts other responses"  # the search has looked ahead (rule 5 in search.py)
-        around = _first_difference(_format(states[-2]), after) if len(states) > 1 else 0
+        around = _first_difference(_format(states[-2], texts), after) if len(states) > 1 else 0
         found.append(Step(len(verdict.prefix) + 1, verdict.impossible, _excerpt(after, around), result))
     letters = 0
     for number in range(len(verdict.prefix), 0, -1)[:MAX_STEPS]:
-        before = _format(states[number - 1]) if states else ""
+        before = _format(states[number - 1], texts) if states else ""
         difference = _first_difference(before, after)
         found.append(Step(number, verdict.prefix[number - 1], _excerpt(before, difference), _excerpt(after, difference)))
         after = before
@@ -66,12 +67,13 @@ def _states(model: Model, prefix: Sequence[Operation]) -> list[State]:
     """Returns the initial state and the one after each operation. A step may have several results, so this backtracks."""
     path: list[State] = []
     waiting = [(0, model.initial())]
-    seen = set()
+    seen: set[tuple[int, State]] = set()
     while waiting:
         done, state = waiting.pop()
-        if (done, state) in seen:
-            continue
-        seen.add((done, state))
+        if waiting or seen:  # until a step has several results, no state can come twice
+            if (done, state) in seen:
+                continue
+            seen.add((done, state))
         path[done:] = [state]
         if done == len(prefix):
             return path
@@ -79,14 +81,18 @@ def _states(model: Model, prefix: Sequence[Operation]) -> list[State]:
     return []  # the model is not a pure function
 
 
-def _format(state: State) -> str:
-    if isinstance(state, frozenset):
-        return "{" + ", ".join(sorted(map(as_json, state))) + "}"
+def _format(state: State, texts: dict[int, str]) -> str:
+    """`texts` caches the elements that states share. It goes by their `id`, because 1 equals true."""
+    if isinstance(state, frozenset) or type(state) is tuple:
+        elements = [texts.get(id(each)) or texts.setdefault(id(each), as_json(each)) for each in state]
+        return "{" + ", ".join(sorted(elements)) + "}" if isinstance(state, frozenset) else "[" + ", ".join(elements) + "]"
     return repr(state) if hasattr(state, "_fields") else as_json(state)
 
 
 def _first_difference(before: str, after: str) -> int:
-    return 0 if before == after else len(commonprefix([before, after]))  # noqa: RUF071  (these are not paths)
+    if before == after:
+        return 0
+    return bisect_left(range(len(before)), 1, key=lambda last: not after.startswith(before[: last + 1]))
 
 
 def _excerpt(text: str, around: int) -> str:

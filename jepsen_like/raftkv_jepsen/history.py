@@ -104,18 +104,31 @@ class History:
     """The parts of the files that were not checked, each with the reason."""
     places: list[str] = field(default_factory=list)
     """Of each event in its file, such as "line 3"."""
+
+    def lines(self) -> list[str]:
+        """Returns the line of each event, such as "line 3", or its place if the line is not known."""
+        return list(map(self.place_of, range(len(self.events))))
+
+    def place_of(self, position: int) -> str:
+        return self.places[position] if self.places else f"event {position + 1}"
+
+
+@dataclass(slots=True)
+class LoadedHistory(History):
+    """A history from `load_history` or a `Recorder`. These fields are not in `History`, because programs serialize that."""
+
     find_lines: Callable[[], dict[str, str]] = field(default=dict, compare=False, repr=False)
     """Maps places such as "form 2" to their lines. It parses the file again, so only reports and errors call it."""
     has_chosen_order: bool = False
     """Whether the user has chosen the order of the events, so that times which contradict it need no warning."""
 
-    def lines(self) -> list[str]:
-        """Returns the line of each event, such as "line 3"."""
-        lines = self.find_lines()
-        return [lines.get(place, place) for place in map(self.place_of, range(len(self.events)))]
+    @classmethod
+    def of(cls, history: History) -> Self:
+        return cls(history.operations, history.faults, history.events, history.format, history.skipped, history.places)
 
-    def place_of(self, position: int) -> str:
-        return self.places[position] if self.places else f"event {position + 1}"
+    def lines(self) -> list[str]:
+        lines = self.find_lines()
+        return [lines.get(place, place) for place in History.lines(self)]
 
 
 class FrozenObject(tuple[tuple[str, Any], ...]):

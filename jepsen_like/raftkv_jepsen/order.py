@@ -7,8 +7,10 @@ from functools import partial
 from itertools import groupby, pairwise
 
 from raftkv_jepsen.errors import HistoryError
-from raftkv_jepsen.history import LEADER, Event, History, Process, fault_periods
+from raftkv_jepsen.history import LEADER, Event, History, LoadedHistory, Process, fault_periods
 
+MAX_JITTER_S = 0.05
+"""Jepsen's threads read the clock before they append, so times go back between processes: by about 1 ms in published histories."""
 _OF_OPERATIONS = frozenset({"invoke", "ok", "fail", "info"})
 """Other events may be added later: a chaos run appends the deletions of leases when it ends."""
 
@@ -19,37 +21,56 @@ class Contradiction:
 
     position: int
     is_concatenation: bool
-    """Whether time goes back only between blocks of lines that have no process in common."""
+    """Whether, apart from jitter, time goes back only between blocks of lines that have no process in common."""
 
 
-def find_contradiction(events: list[Event]) -> Contradiction | None:
-    """Returns None if the times of the operations never go back."""
-    jumps = []
-    previous = -math.inf
-    for position, event in enumerate(events):
-        if event.time is not None and event.type in _OF_OPERATIONS:
-            if event.time < previous:
-                jumps.append(position)
-            previous = event.time
+def find_contradiction(events: list[Event], *, allow_jitter: bool) -> Contradiction | None:
+    """Returns None if the times of the operations never go back, or only by allowed jitter."""
+    jumps = list(_jumps(events, 0))
     if not jumps:
         return None
+    if _separates_processes(events, jumps):
+        return Contradiction(jumps[0], is_concatenation=True)
+    large = list(_jumps(events, MAX_JITTER_S))
+    if not large:
+        return None if allow_jitter else Contradiction(jumps[0], is_concatenation=False)
+    return Contradiction(large[0] if allow_jitter else jumps[0], _separates_processes(events, large))
+
+
+def _jumps(events: list[Event], tolerance_s: float) -> Iterator[int]:
+    """Returns the positions at which time goes back by more than the tolerance, or at all within a process."""
+    latest = -math.inf
+    by_process: dict[Process, float] = {}
+    for position, event in enumerate(events):
+        time = event.time
+        if time is None or event.type not in _OF_OPERATIONS:
+            continue
+        if time >= latest:
+            latest = time
+        elif time < latest - tolerance_s or time < by_process.get(event.process, time):
+            yield position
+            latest = time
+        by_process[event.process] = time
+
+
+def _separates_processes(events: list[Event], jumps: list[int]) -> bool:
     earlier: set[Process] = set()
     for begin, end in pairwise([0, *jumps, len(events)]):
         processes = {event.process for event in events[begin:end] if event.type in _OF_OPERATIONS}
         if processes & earlier:
-            return Contradiction(jumps[0], is_concatenation=False)
+            return False
         earlier |= processes
-    return Contradiction(jumps[0], is_concatenation=True)
+    return True
 
 
-def concatenate(files: Mapping[str, History]) -> History:
+def concatenate(files: Mapping[str, LoadedHistory]) -> History:
     """Joins histories, and prefixes their processes and places with the names of their files. Raises HistoryError."""
     formats = {history.format: name for name, history in files.items()}
     if len(formats) > 1:
         raise HistoryError(
             f"the files must have one format: {', '.join(f'{name} is {each}' for each, name in formats.items())}"
         )
-    joined = History([], format=next(iter(formats)), find_lines=partial(_lines_of_files, files))
+    joined = LoadedHistory([], format=next(iter(formats)), find_lines=partial(_lines_of_files, files))
     for name, history in files.items():
         offset = len(joined.events)
         for each in history.operations:
@@ -63,7 +84,7 @@ def concatenate(files: Mapping[str, History]) -> History:
     return joined
 
 
-def _lines_of_files(files: Mapping[str, History]) -> dict[str, str]:
+def _lines_of_files(files: Mapping[str, LoadedHistory]) -> dict[str, str]:
     return {f"{name}, {place}": f"{name}, {line}" for name, each in files.items() for place, line in each.find_lines().items()}
 
 
@@ -71,7 +92,7 @@ def by_time(history: History) -> History:
     """Returns the history in the order of its times. The lines still decide which completion belongs to which invocation.
 
     Raises:
-        HistoryError: a time is missing, or goes back within a process.
+        HistoryError: an event other than a fault has no time, or time goes back within a process.
     """
     times = list(_times(history))
     instants = groupby(sorted(range(len(times)), key=times.__getitem__), key=times.__getitem__)
@@ -88,7 +109,11 @@ def by_time(history: History) -> History:
 
 def _times(history: History) -> Iterator[float]:
     latest: dict[Process, float] = {}
+    previous = -math.inf
     for position, event in enumerate(history.events):
+        if event.time is None and event.type == "fault":
+            yield previous
+            continue
         if event.time is None or isinstance(event.time, bool) or not -math.inf < event.time < math.inf:
             raise HistoryError(f"{history.lines()[position]} has no time: to order by time, each event needs a finite number")
         if event.type in _OF_OPERATIONS:
@@ -98,6 +123,7 @@ def _times(history: History) -> Iterator[float]:
                     f" to {event.time}: use one monotonic clock, and separate files for clients that share a process name"
                 )
             latest[event.process] = event.time
+        previous = event.time
         yield event.time
 
 

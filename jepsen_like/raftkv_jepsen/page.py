@@ -17,6 +17,8 @@ from unicodedata import east_asian_width
 
 from raftkv_jepsen.explanation import UnacknowledgedWrite, steps, unacknowledged_writes
 from raftkv_jepsen.history import LEADER, FaultPeriod, History, Operation, Process, as_json, count_operations, message_at
+from raftkv_jepsen.linearizability.check import locate_violations
+from raftkv_jepsen.models import Model
 from raftkv_jepsen.verdict import Verdict
 
 MAX_DRAWN = 2_000
@@ -139,9 +141,9 @@ class Failure:
 class Annotations:
     """What the page shows about each operation of the history, by the position of its call."""
 
-    def __init__(self, history: History, verdict: Verdict, index: Index, failure: Failure) -> None:
+    def __init__(self, history: History, verdict: Verdict, model: Model | None, index: Index, failure: Failure) -> None:
         self._lines = history.lines()
-        self.steps = [(step, _find(index, step.operation)) for step in steps(verdict)]
+        self.steps = [(step, _find(index, step.operation)) for step in steps(verdict, model)]
         """Each with its operation in the history, if it has one."""
         self._states = {found.call: step for step, found in self.steps if found and step.before}
         prefix = (_find(index, each) for each in verdict.prefix)
@@ -182,6 +184,9 @@ class Annotations:
 
 def render(title: str, history: History, verdict: Verdict, at_s: float | None = None, *, log: str | None = None) -> str:
     """Returns the HTML document. `at_s`: the time of a failure that names no operation. `log`: the URL of the servers' log."""
+    model = verdict.report_model()
+    if model is not None:
+        verdict = locate_violations(verdict, history.operations, model, MAX_LISTED)
     named = verdict.findings[0].operations if verdict.findings else ()
     streams = {operation.process for operation in named}
     messages = [
@@ -193,7 +198,7 @@ def render(title: str, history: History, verdict: Verdict, at_s: float | None = 
         index.setdefault(_identity(operation), {})[operation.call] = operation
     failure = _locate(history, index, verdict, at_s)
     operations = _window(everything, failure)
-    annotations = Annotations(history, verdict, index, failure)
+    annotations = Annotations(history, verdict, model, index, failure)
     writes = list(annotations.writes.values())[-MAX_LISTED:]
     drawn = {each.call: each for each in (*(write.operation for write in writes), *operations)}
     return "\n".join(

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from raftkv.clock import Clock, SystemClock
-from raftkv_jepsen.history import Event, EventType, History, HistoryWriter, freeze, pair
+from raftkv_jepsen.history import Event, EventType, History, HistoryWriter, LoadedHistory, freeze, pair
 
 
 @dataclass(slots=True)
@@ -80,7 +80,7 @@ class Recorder:
         """Returns the operations so far, with the line numbers that `save` gives them. Running ones have an unknown outcome."""
         with self._lock:
             events = list(self._events)
-        history = pair(replace(each, value=freeze(each.value), key=freeze(each.key)) for each in events)
+        history = LoadedHistory.of(pair(replace(each, value=freeze(each.value), key=freeze(each.key)) for each in events))
         return replace(history, places=[f"line {number}" for number in range(1, len(events) + 1)], has_chosen_order=True)
 
     def save(self, path: str | Path) -> None:

@@ -10,12 +10,12 @@ from raftkv_jepsen import formats, page
 from raftkv_jepsen.checkers import CheckRequest
 from raftkv_jepsen.checking import check_in_order, find_model
 from raftkv_jepsen.errors import HistoryError, JepsenError, ModelError
-from raftkv_jepsen.history import History
+from raftkv_jepsen.history import History, read_text
 from raftkv_jepsen.linearizability.budget import Budget
 from raftkv_jepsen.models import Model
 from raftkv_jepsen.order import by_time, concatenate
 from raftkv_jepsen.recorder import Call, Recorder
-from raftkv_jepsen.verdict import Verdict
+from raftkv_jepsen.verdict import HistoryVerdict, Verdict
 
 __all__ = ["Call", "HistoryError", "JepsenError", "ModelError", "Recorder", "check_history", "load_history", "write_report"]
 
@@ -31,7 +31,7 @@ def load_history(path: str | Path, *more: str | Path, order: Literal["lines", "t
     if order not in {None, "lines", "time"}:
         raise ValueError(f'order must be "lines" or "time", not {order!r}')
     if not more:
-        history = replace(formats.read(Path(path)), has_chosen_order=order is not None)
+        history = replace(formats.load(Path(path), read_text(Path(path))), has_chosen_order=order is not None)
         return by_time(history) if order == "time" else history
     if order == "lines":
         raise HistoryError("several files can only be merged by time, not by lines")
@@ -39,7 +39,15 @@ def load_history(path: str | Path, *more: str | Path, order: Literal["lines", "t
     if len({each.resolve() for each in paths}) < len(paths):
         raise HistoryError("a file is given twice")
     has_unique_names = len({each.name for each in paths}) == len(paths)
-    return by_time(concatenate({each.name if has_unique_names else str(each): formats.read(each) for each in paths}))
+    texts = {each: read_text(each) for each in paths}
+    empty = [each for each in paths if not texts[each].strip()]
+    if empty == paths:
+        raise HistoryError("all files are empty")
+    joined = concatenate(
+        {each.name if has_unique_names else str(each): formats.load(each, texts[each]) for each in paths if each not in empty}
+    )
+    joined.skipped += [f"{each}: the file is empty" for each in empty]
+    return by_time(joined)
 
 
 def check_history(
@@ -66,7 +74,7 @@ def check_history(
 
 def write_report(verdict: Verdict, path: str | Path, *, title: str = "History") -> None:
     """Writes a verdict of `check_history` as a self-contained HTML file."""
-    if verdict.history is None:
-        raise ValueError("write_report needs a verdict of check_history")
+    if not isinstance(verdict, HistoryVerdict):
+        raise TypeError("write_report needs a verdict of check_history")
     # JSON strings may hold lone surrogates, which UTF-8 cannot encode.
     Path(path).write_text(page.render(title, verdict.history, verdict), encoding="utf-8", errors="backslashreplace")

@@ -1,7 +1,8 @@
 """The results of checkers."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from enum import StrEnum
+from typing import Any
 
 from raftkv_jepsen.history import History, Operation
 from raftkv_jepsen.models.model import Model
@@ -39,8 +40,27 @@ class Finding:
         return f"{self.name}: {self.text}"
 
 
+class _ModelSlot:
+    """Holds the model for a report. It is not a field and is not copied, because programs serialize verdicts."""
+
+    __slots__ = ("_report_model",)
+
+    def set_report_model(self, model: Model) -> None:
+        self._report_model = model
+
+    def report_model(self) -> Model | None:
+        """Returns the model that accepts the prefix, from which a report computes the states."""
+        return getattr(self, "_report_model", None)
+
+    def __getstate__(self) -> object:
+        state: Any = super().__getstate__()
+        _, slots = state
+        slots.pop("_report_model", None)
+        return state
+
+
 @dataclass(slots=True)
-class Verdict:
+class Verdict(_ModelSlot):
     """The result of a checker. `counts` shows how much was checked."""
 
     validity: Validity
@@ -52,10 +72,24 @@ class Verdict:
     """The longest linearizable prefix in an order that explains it, if the checker computes one."""
     impossible: Operation | None = None
     """The first operation whose response no order explains."""
-    model: Model | None = field(default=None, compare=False, repr=False)
-    """The model that accepts `prefix`, from which the report computes the states."""
-    history: History | None = field(default=None, compare=False, repr=False)
-    """The history as `check_history` has read it, with the parts that it skipped."""
+
+
+@dataclass(slots=True, kw_only=True)
+class HistoryVerdict(Verdict):
+    """The result of `check_history`, with all that `write_report` needs."""
+
+    history: History = field(compare=False, repr=False)
+    """As it was checked, with the parts that were skipped."""
+    model: Model | None = field(compare=False, repr=False)
+
+    def report_model(self) -> Model | None:
+        return self.model
+
+
+def with_history(verdict: Verdict, history: History) -> HistoryVerdict:
+    """Returns a copy of a checker's verdict from which a report can be written."""
+    values = {each.name: getattr(verdict, each.name) for each in fields(Verdict)}
+    return HistoryVerdict(**values, history=history, model=verdict.report_model())
 
 
 def judged(findings: list[Finding], counts: dict[str, int], rates: dict[str, float] | None = None) -> Verdict:

@@ -22,6 +22,14 @@ def as_lines(events):
     return "".join(json.dumps(each) + "\n" for each in events)
 
 
+def edn(events):
+    return "".join("{{:type :{type} :process {process} :f :{f} :value 1 :time {time}}}\n".format(**each) for each in events)
+
+
+def edn_from_seconds(events):
+    return edn(each | {"time": round(each["time"] * 1e9)} for each in events)
+
+
 @pytest.fixture
 def check(tmp_path, capsys):
     def check(*files, order=None, dump=as_lines):
@@ -70,9 +78,6 @@ def test_the_messages_that_a_chaos_run_appends_cause_no_warning(check):
 
 
 def test_jepsens_jitter_causes_no_warning_but_a_concatenation_is_noticed(check):
-    def edn(events):
-        return "".join("{{:type :{type} :process {process} :f :{f} :value 1 :time {time}}}\n".format(**each) for each in events)
-
     read = operation(2, "read", 1, 2, 3)
     assert check([WRITE[0], read[0], WRITE[1], read[1]], dump=edn) == (0, "")
     assert check(FRESH, dump=edn)[0] == 2
@@ -109,3 +114,31 @@ def test_an_operation_precedes_that_of_another_process_only_with_a_lower_time():
             assert first.call < first.end
             if first.process != second.process or first.argument > second.argument:
                 assert (first.end < second.call) == (first.end_time < second.call_time)
+
+
+@pytest.mark.parametrize(("process", "back_s", "warns"), [(2, 6, True), (2, 0.002, False), (1, 0.002, True)])
+def test_only_a_small_jump_between_processes_is_jepsens_jitter(check, process, back_s, warns):
+    events = operation(1, "write", 1, 7, 8) + operation(process, "read", 1, 8 - back_s, 9) + operation(1, "read", 1, 10, 11)
+    code, error = check(events, dump=edn_from_seconds)
+    assert (code, "time goes back at line 3" in error) == (0, warns)
+
+
+@pytest.mark.parametrize("dump", [as_lines, edn_from_seconds])
+def test_jitter_does_not_hide_a_concatenation(check, dump):
+    first, second = operation(2, "read", 1, 7, 8), operation(3, "read", 1, 7.5, 7.9999)
+    reads = [first[0], second[0], first[1], second[1]]
+    assert check(reads + WRITE, dump=dump)[0] == 2
+    assert check(WRITE + reads, dump=dump)[0] == 0
+
+
+def test_a_fault_needs_no_time(check):
+    fault = {"type": "fault", "process": "nemesis", "f": "kill", "value": "start"}
+    assert check([*STALE, fault])[0] == 2
+    assert check([*STALE, fault], order="time") == (1, "")
+    assert check([fault, *FRESH], order="time") == (0, "")
+
+
+def test_a_merge_skips_an_empty_file_but_needs_some_history(check):
+    assert check([], WRITE, dump=edn) == (0, "")
+    assert check(STALE, []) == (1, "")
+    assert check([], [])[0] == check([])[0] == 2

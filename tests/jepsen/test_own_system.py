@@ -2,15 +2,20 @@
 
 import asyncio
 import html
+import json
+import pickle
 import re
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from copy import deepcopy
+from dataclasses import asdict, dataclass
+from unittest.mock import Mock
 
 import pytest
 
 from raftkv.clock import ManualClock
-from raftkv_jepsen import simulated_history
+from raftkv_jepsen import explanation, formats, page, simulated_history
 from raftkv_jepsen.command import run
 from raftkv_jepsen.generator import Limit, Mix, Reads, Writes
 from raftkv_jepsen.history import Operation
@@ -182,3 +187,89 @@ def test_the_report_lists_failed_and_unknown_writes_of_the_value_and_key(tmp_pat
     assert (failed[0], unknown[0], wrong[1]) == ("line 2, 3", "line 10", "line 8, 9")
     assert failed[3].startswith("failed")
     assert unknown[3].startswith("unknown")
+
+
+def write_and_read(seen):
+    return recorded(("write", 1, None), ("read", None, seen)).history()
+
+
+def test_verdicts_and_histories_are_plain_data_and_a_page_still_has_the_states():
+    history, model = write_and_read(2), Register()
+    model.lock = threading.Lock()
+    verdict = check.check_linearizable(history.operations, model)
+    assert len(json.loads(json.dumps(asdict(verdict)))) == 7
+    assert pickle.dumps(verdict)
+    assert deepcopy(verdict) == verdict
+    assert len(json.loads(json.dumps(asdict(formats.parse("{:type :invoke :process 0 :f :write :value 1}"))))) == 6
+    assert "state before: null; state after: 1" in page.render("", history, verdict)
+
+
+@pytest.mark.parametrize("method", ["initial", "action", "step"])
+def test_a_register_that_only_calls_its_base_needs_no_search(method, monkeypatch):
+    model = type("Same", (Register,), {method: lambda self, *rest: getattr(super(type(self), self), method)(*rest)})()
+    assert check_history(write_and_read(2), model).validity == "violation"
+    monkeypatch.delattr(check, "Search")
+    assert check_history(write_and_read(1), model).validity == "ok"
+
+
+@pytest.mark.parametrize(
+    "methods",
+    [
+        {"action": lambda _, each: (each.f, 2 * each.argument if each.f == "write" else each.outcome)},
+        {"step": lambda _, state, action: [2 * action[1]] if action[0] == "write" else [state] * (state == action[1])},
+    ],
+)
+def test_a_register_with_other_rules_is_checked_with_them(methods):
+    model = type("Doubling", (Register,), methods)()
+    assert [check_history(write_and_read(seen), model).validity for seen in (1, 2)] == ["violation", "ok"]
+
+
+def test_a_model_may_delegate_and_may_raise_a_frozen_exception():
+    @dataclass(frozen=True)
+    class FrozenError(Exception):
+        pass
+
+    operations = write_and_read(2).operations
+    wrapper = type("Wrapper", (), {"__getattr__": lambda _, name: getattr(Register(), name)})()
+    assert check.check_linearizable(operations, wrapper).validity == "violation"
+    wrapper.action = Mock(side_effect=FrozenError)
+    with pytest.raises(FrozenError):
+        check.check_linearizable(operations, wrapper)
+
+
+def test_the_report_formats_each_element_of_a_set_once(tmp_path, monkeypatch):
+    monkeypatch.setattr(explanation, "as_json", Mock(wraps=explanation.as_json))
+    report_rows(tmp_path, recorded(*[("add", n, None) for n in range(50)], ("read", None, [])).history(), "set")
+    assert explanation.as_json.call_count == 50
+    equal = recorded(("add", 1, None), ("remove", 1, None), ("add", True, None), ("read", None, [])).history()
+    assert [row[-1] for row in report_rows(tmp_path, equal, "set")] == ["{1}", "{}", "{true}", "impossible"]
+
+
+@pytest.mark.parametrize("letters", ["", "b", "bc", "bcdefgh"])
+def test_the_report_blames_the_first_wrong_get_and_not_an_append(tmp_path, letters):
+    recorder = Recorder()
+    with recorder.call("append", "X") as call:
+        call.no_effect = True
+    recorded(*[("append", each, None) for each in letters], *[("get", None, f"X{letters}")] * 2, recorder=recorder)
+    failed, *prefix, wrong = report_rows(tmp_path, recorder.history(), "append-kv")
+    assert failed[3].startswith("failed")
+    assert len(prefix) == len(letters)
+    assert wrong[3:] == [f'get → "X{letters}"', f'"{letters}"', "impossible"]
+
+
+def test_a_step_in_the_style_of_porcupine_is_rejected():
+    class Ported(Counter):
+        def step(self, state, action):
+            return (True, 1) if action[0] == "write" else (state == action[1], state)
+
+    with pytest.raises(ModelError, match=r"return \[state\] if ok else \[\]"):
+        check_history(write_and_read(7), Ported())
+
+
+@pytest.mark.parametrize("states", [(True, False), (True, None), (False, "unset")])
+def test_a_tuple_of_two_states_may_begin_with_a_boolean(states):
+    class Either(Counter):
+        def step(self, state, action):
+            return states if action[0] == "write" else super().step(state, action)
+
+    assert [check_history(write_and_read(seen), Either()).validity for seen in (*states, 7)] == ["ok", "ok", "violation"]

@@ -2,16 +2,16 @@
 
 import json
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 from raftkv_jepsen.errors import HistoryError
 from raftkv_jepsen.formats import edn, jepsen
-from raftkv_jepsen.history import History, event_from_json, pair, read_events, read_json_array, read_text
+from raftkv_jepsen.history import History, LoadedHistory, event_from_json, pair, read_events, read_json_array, read_text
 
-__all__ = ["parse", "read"]
+__all__ = ["load", "parse", "read"]
 
 
 def read(path: Path) -> History:
@@ -20,7 +20,18 @@ def read(path: Path) -> History:
     Raises:
         HistoryError: the file cannot be read or is not a history.
     """
-    text = read_text(path)
+    return _parse_file(path, read_text(path))
+
+
+def load(path: Path, text: str) -> LoadedHistory:
+    """Parses the text of a file as `read` does, and keeps it to find the line of each event."""
+    history = _parse_file(path, text)
+    if history.format == jepsen.CONSOLE_LOG or _is_json_lines(text):
+        return LoadedHistory.of(history)
+    return replace(LoadedHistory.of(history), find_lines=partial(_lines, text, history.format))
+
+
+def _parse_file(path: Path, text: str) -> History:
     try:
         return parse(text)
     except HistoryError as error:
@@ -42,17 +53,18 @@ def parse(text: str) -> History:
     if re.match(r'\s*\[\s*\{\s*"', text):
         elements = read_json_array(text)
         if any(map(jepsen.is_json_event, elements)):
-            return replace(jepsen.read_json(elements), find_lines=partial(_lines, text, "element", _json_offsets))
-        history = pair(event_from_json(each, number, "element") for number, each in enumerate(elements, 1))
-        return replace(history, find_lines=partial(_lines, text, "event", _json_offsets))
+            return jepsen.read_json(elements)
+        return pair(event_from_json(each, number, "element") for number, each in enumerate(elements, 1))
     if jepsen.is_console_log(text):
         return jepsen.read_console_log(text)
     if jepsen.is_edn(text):
-        return replace(jepsen.read_edn(text), find_lines=partial(_lines, text, "form", _edn_offsets))
+        return jepsen.read_edn(text)
     raise HistoryError("neither JSON lines, nor EDN, nor a console log of Jepsen")
 
 
-def _lines(text: str, unit: str, offsets: Callable[[str], Iterator[int]]) -> dict[str, str]:
+def _lines(text: str, format_name: str) -> dict[str, str]:
+    unit = {"raftkv": "event", jepsen.JSON_ARRAY: "element"}.get(format_name, "form")
+    offsets = _edn_offsets if unit == "form" else _json_offsets
     lines = {}
     line, previous = 1, 0
     for number, offset in enumerate(offsets(text), 1):

@@ -9,9 +9,12 @@ delay it. The limits count steps: the verdict depends neither on the machine nor
 searches anew, so that a process holds the configurations of only one part.
 """
 
+from bisect import bisect_left
 from collections.abc import Hashable, Iterator, Sequence
 from concurrent.futures import Executor
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import cache
 
 from raftkv.clock import SystemClock
 from raftkv_jepsen.history import Operation
@@ -69,7 +72,7 @@ def check_linearizable(
         ]
         effort *= GROWTH
     verdict = _verdict(operations, parts, [results[part.name] for part in parts])
-    verdict.model = model
+    verdict.set_report_model(model)
     return verdict
 
 
@@ -91,15 +94,31 @@ def partition(operations: Sequence[Operation], model: Model) -> list[Part]:
 
 def check_part(part: Part, model: Model, budget: Budget) -> SearchResult:
     """Checks one part."""
-    if _is_plain_register(type(model)) and unique_writes.applies(part.operations):
+    if isinstance(model, CasRegister) and unique_writes.applies(part.operations) and _intervals_decide(part.operations, model):
         return _by_intervals(part, model)
     return Search(prepare(part.operations, model), model, budget).run()
 
 
-def _is_plain_register(model: type[Model]) -> bool:
-    """Comparing intervals never calls the model, so it is wrong for a subclass with other rules, such as another initial value."""
-    has_same_states = model.initial is CasRegister.initial and model.step is CasRegister.step
-    return has_same_states and model.action in {CasRegister.action, Register.action}
+def _intervals_decide(operations: list[Operation], model: CasRegister) -> bool:
+    """Comparing intervals never calls the model, so a subclass must have the register's rules, or accept the register's order."""
+    if type(model) in {CasRegister, Register}:
+        return True
+    with suppress(Exception):  # if the search meets the error too, it names the operation
+        plain = CasRegister()
+        has_same_states = model.__class__.step is CasRegister.step and model.initial() is None
+        if has_same_states and all(model.action(each) == plain.action(each) for each in operations):
+            return True
+        return unique_writes.linearizable(operations) and _accepts(model, unique_writes.linearization(operations))
+    return False
+
+
+def _accepts(model: Model, order: list[Operation]) -> bool:
+    """Follows only the first result of each step, so False proves nothing."""
+    states = [model.initial()]
+    for action in map(model.action, order):
+        if states and action is not None:
+            states = list(model.step(states[0], action))
+    return bool(states)
 
 
 def _by_intervals(part: Part, model: Model) -> SearchResult:
@@ -111,6 +130,50 @@ def _by_intervals(part: Part, model: Model) -> SearchResult:
     found = Search(prepare(valid, model), model, Budget(max_steps=EXPLANATION_STEPS)).run()
     order = unique_writes.linearization(valid) if found.validity is Validity.UNKNOWN else found.order
     return SearchResult(Validity.VIOLATION, steps + found.steps, order, impossible)
+
+
+def locate_violations(verdict: Verdict, operations: Sequence[Operation], model: Model, limit: int) -> Verdict:
+    """Returns the verdict for a report, in which the first `limit` findings name the first response that no order explains.
+
+    A search that looks ahead (rule 5 in search.py) stops before that response, at an operation that may be correct.
+    """
+    if verdict.impossible is None or getattr(type(model), "goals", Model.goals) is Model.goals:
+        return verdict
+    budget = Budget(max_steps=EXPLANATION_STEPS + GROWTH * verdict.steps)
+    part_of = {each.call: part for part in partition(operations, model) for each in part.operations}
+    parts, results = [], []
+    for finding in verdict.findings[:limit]:
+        stopped_at = finding.operations[0]
+        parts.append(part_of[stopped_at.call])
+        known = SearchResult(Validity.VIOLATION, 0, verdict.prefix if stopped_at == verdict.impossible else [], stopped_at)
+        results.append(_first_impossible(parts[-1], model, budget, stopped_at.end or 0) or known)
+    located = _verdict(operations, parts, results)
+    findings = [*located.findings, *verdict.findings[limit:]]
+    return replace(verdict, findings=findings, prefix=located.prefix, impossible=located.impossible)
+
+
+def _first_impossible(part: Part, model: Model, budget: Budget, earliest: int) -> SearchResult | None:
+    """Cuts a wrong part before ever later responses, which hides them from the look-ahead. None: a search reached its limit."""
+    responses = {each.end: each for each in part.operations if each.end is not None and each.end >= earliest}
+    ends = sorted(responses)
+
+    @cache
+    def search_before(number: int) -> SearchResult:
+        if number >= len(ends):
+            return SearchResult(Validity.VIOLATION, 0, [], None)
+        known = [_cut(each, ends[number]) for each in part.operations if each.call < ends[number]]
+        return Search(prepare(known, model), model, budget).run()
+
+    def fails(number: int) -> bool:
+        return search_before(number).validity is not Validity.OK
+
+    bound = 1
+    while not fails(bound):
+        bound *= 2
+    first = bisect_left(range(bound), 1, lo=bound // 2 + 1, key=fails)
+    if fails(first - 1) or search_before(first).validity is Validity.UNKNOWN:
+        return None
+    return SearchResult(Validity.VIOLATION, 0, search_before(first - 1).order, responses[ends[first - 1]])
 
 
 def _cut(operation: Operation, place: int) -> Operation:

@@ -97,8 +97,7 @@ class Model(ABC):
 
 def note_operation(error: Exception, operation: Operation) -> None:
     """Records the operation on which a model raised. The exception keeps its type, which callers may catch."""
-    error.add_note(f"while checking {operation!s:.200}")
-    vars(error)["_failing_operation"] = operation
+    vars(error)["_failing_operation"] = operation  # a frozen dataclass rejects setattr and add_note
 
 
 def failing_operation(error: Exception) -> Operation | None:
