@@ -240,7 +240,7 @@ def test_member_of_one_node_binds_only_loopback(unchanged):
 @exhaustive
 def test_elastic_launch_grows_and_shrinks(unchanged):
     form, adopt = C10D.replace("--nnodes 2", "--nnodes 1:2"), "restarts=1,last_call_timeout=0.1"
-    master = unchanged.start(form, 0, adopt, "await end")
+    master = unchanged.start(form, 0, adopt, "await end; note $TORCHELASTIC_RESTART_COUNT")
     master.until_ran()
     assert outcome([unchanged.start(form, 1, "")]) == "exit 1", "an agent of c10d forms no second world"
     other = unchanged.start(form, 1, adopt, "await end")
@@ -248,7 +248,7 @@ def test_elastic_launch_grows_and_shrinks(unchanged):
     other.kill()
     master.until_ran(3)
     unchanged.touch("end")
-    assert outcome([master]) == "0/1 0/2 0/1 exit 0"
+    assert outcome([master]) == "0/1 0/2 0/1 2 exit 0"
 
 
 @exhaustive

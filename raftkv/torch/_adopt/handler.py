@@ -226,8 +226,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         except RoundOverError:
             return False
         self._store_address = RendezvousStoreInfo(host, int(port))
-        is_elastic = self._launch.min_nodes < self._launch.max_nodes  # as under torch, resizing does not count
-        self._restart_count = world.restarts if is_elastic else world.number - 1
+        self._restart_count = world.number - 1
         return super()._prepare_round(store, world, participant)
 
     def _serve_workers(self, world: Round) -> str:
