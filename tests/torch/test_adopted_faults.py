@@ -309,6 +309,29 @@ def test_save_after_sigterm_gets_no_second_signal_if_another_node_had_its_own_fi
 
 
 @exhaustive
+def test_ctrl_c_reaches_a_worker_that_is_already_being_stopped(unchanged):
+    work = "[ $RANK = 0 ] && trap 'note stopping' TERM; note ready; await end"
+    both = master, other = unchanged.both(STATIC, "shutdown_timeout=1h", work)
+    for each in both:
+        each.until_ran(2)
+    other.process.terminate()
+    master.until_ran(3)
+    master.send_signal(signal.SIGINT)
+    assert master.wait() == 1
+
+
+@exhaustive
+def test_sigterm_during_a_restart_gives_a_save_the_shutdown_timeout(unchanged):
+    work = "[ $RANK = 1 ] && await ready && exit 1; trap 'trap - TERM; note saving; await end; note saved; exit' TERM; touch ready; await end"
+    master, _ = unchanged.both(STATIC, "restarts=1,shutdown_timeout=1h", work)
+    master.until_ran(2)
+    master.process.terminate()
+    assert not master.ended_within(35), "a restart alone allows 30 seconds"
+    unchanged.touch("end")
+    assert outcome([master]) == "0/2 saving saved exit 1"
+
+
+@exhaustive
 def test_static_timeout_limits_a_wait_that_names_possible_causes(unchanged):
     node = unchanged.start(f"{STATIC} --rdzv_conf timeout=11", 0)
     assert outcome([node]) == "exit 1"
