@@ -11,6 +11,7 @@ DEFINITION = re.compile(r"^class ([A-Z]\w*)\([^)]*(?:Error|Exception)\b", re.MUL
 CAUGHT_INSIDE = {
     "client/transport/framing.py: FramingError",  # the connection fails its calls with ConnectionBrokenError
     "tcpstore/protocol.py: ProtocolError",  # the endpoint closes the connection
+    "torch/_adopt/handshake.py: Declined",  # the launch runs on the backend of torch
     "torch/_survival/finished_step.py: NotWholeError",  # the survivor declines, and logs the reason
 }
 
