@@ -309,7 +309,7 @@ def test_save_after_sigterm_gets_no_second_signal_if_another_node_had_its_own_fi
 
 
 @exhaustive
-def test_ctrl_c_reaches_a_worker_that_is_already_being_stopped(unchanged):
+def test_only_a_repeated_ctrl_c_reaches_a_worker_that_is_already_being_stopped(unchanged):
     work = "[ $RANK = 0 ] && trap 'note stopping' TERM; note ready; await end"
     both = master, other = unchanged.both(STATIC, "shutdown_timeout=1h", work)
     for each in both:
@@ -317,7 +317,22 @@ def test_ctrl_c_reaches_a_worker_that_is_already_being_stopped(unchanged):
     other.process.terminate()
     master.until_ran(3)
     master.send_signal(signal.SIGINT)
+    master.until_said("Repeat the signal")
+    assert not master.ended_within(1)
+    master.send_signal(signal.SIGINT)
     assert master.wait() == 1
+
+
+@exhaustive
+def test_worker_that_survives_sigterm_gets_it_once_and_is_killed(unchanged):
+    work = "[ $RANK = 0 ] && trap 'note stopping' TERM; note ready; await end"
+    both = master, other = unchanged.both(STATIC, "shutdown_timeout=3", work)
+    for each in both:
+        each.until_ran(2)
+    other.process.terminate()
+    master.until_ran(3)
+    master.process.terminate()
+    assert outcome([master]) == "0/2 ready stopping exit 1"
 
 
 @exhaustive

@@ -4,5 +4,6 @@ launch.py          the variable and the command's options, and the forms that ar
 handshake.py       the agents agree, at the command's port, that all adopt the launch or none does
 master.py          the member on the master, and how the other agents detect the master's end
 handler.py         what differs from `--rdzv-backend raftkv` while the job runs
+stops.py           stops the workers without harming their save
 exit_barrier.py    the success of a job whose member is down
 """

@@ -12,14 +12,11 @@ the master ends                  -                                       the oth
 import asyncio
 import os
 import shlex
-import signal
-import time
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from typing import Any, NoReturn
 
 from torch.distributed import TCPStore
-from torch.distributed.elastic.multiprocessing.api import SignalException
 from torch.distributed.elastic.rendezvous import (
     RendezvousClosedError,
     RendezvousError,
@@ -48,9 +45,10 @@ from raftkv.torch._adopt.exit_barrier import outcome_or_barrier
 from raftkv.torch._adopt.handshake import POLL_S, Adoption, Declined, Handshake, serve_store
 from raftkv.torch._adopt.launch import Launch
 from raftkv.torch._adopt.master import REACH_S, master_ended
+from raftkv.torch._adopt.stops import stop_workers
 from raftkv.torch._launch.agent import SHUTDOWN_TIMEOUT_S, State
 from raftkv.torch._launch.exits import Exits, Outcome
-from raftkv.torch._launch.handler import CLOCK, RaftkvRendezvous
+from raftkv.torch._launch.handler import RaftkvRendezvous
 from raftkv.torch._launch.launcher import calling_agent, calling_config, without_traceback
 from raftkv.torch._launch.ranks import ExchangeStore
 from raftkv.torch._libraries import TORCH
@@ -59,8 +57,6 @@ from raftkv.torch.store import Store
 AGENTS = "/raftkv/adopt/agents/"
 """A key for each agent, on its lease."""
 STORE_ADDRESS = "raftkv/adopt/store"
-SIGNAL_SKEW_S = 3.0
-"""After a node has left, the signal that has ended it may be on its way here. The workers should get that one."""
 LINGER_S = 5.0
 """How long the master's member outlives a failure. A scheduler may wait for this agent's exit to end the other nodes."""
 LINGER_AFTER_SUCCESS_S = 300.0
@@ -179,34 +175,16 @@ class AdoptedRendezvous(RaftkvRendezvous):
         agent._start_workers = start_with_common_count
 
     def _protect_stops(self, agent: Any) -> None:
-        """If a scheduler's SIGTERM reaches another node first, these workers are already saving when it arrives here.
-
-        They get the time that the signal would have given them, and no second SIGTERM, which many scripts take for an order to exit.
-        """
         stop = agent._stop_workers
         timeout_s = self._options["shutdown_timeout"] or getattr(agent, "_shutdown_timeout", SHUTDOWN_TIMEOUT_S)
 
         def stop_undisturbed(*args: Any, **options: Any) -> None:
-            has_left = self._master_has_ended or self._has_node_left()
-            if has_left and not self._wait_for_workers(SIGNAL_SKEW_S):
-                log_line(f"the job has ended or lost a node: the workers get SIGTERM, and have {timeout_s:g} s to exit")
-            try:
-                if has_left:
-                    agent._pcontext.close(signal.SIGTERM, timeout_s)
-                stop(*args, **options)
-            except SignalException as error:
-                if error.sigval == signal.SIGTERM:
-                    self._wait_for_workers(timeout_s)
-                raise
+            if not self._membership.joined().value.node.cut_off:  # those workers must not save
+                has_left = self._master_has_ended or self._has_node_left()
+                stop_workers(agent._pcontext, self._diagnosis.running, timeout_s, has_node_left=has_left)
+            stop(*args, **options)
 
         agent._stop_workers = stop_undisturbed
-
-    def _wait_for_workers(self, timeout_s: float) -> bool:
-        """Returns whether they have exited."""
-        deadline = CLOCK.now() + timeout_s
-        while self._diagnosis.running() and CLOCK.now() < deadline:
-            time.sleep(POLL_S)
-        return not self._diagnosis.running()
 
     def _has_node_left(self) -> bool:
         """Whether that has ended the round, or the job was closed without a failed worker, as `_fail_job` does."""

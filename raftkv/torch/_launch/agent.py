@@ -70,7 +70,7 @@ CLOCK = SystemClock()
 
 
 @contextmanager
-def _signals_deferred() -> Iterator[None]:
+def signals_deferred() -> Iterator[None]:
     """Delays torch's SignalException until the end of the block. During a start it would leave workers that no agent knows.
 
     torch installs its handler again at each start, so its name is replaced, too. A signal mask would be inherited by the workers.
@@ -263,7 +263,7 @@ class AgentHooks:
         if self._kept is not None:
             self._kept.dismiss(getattr(self._agent, "_pcontext", None), self._shutdown_timeout_s)
 
-    @_signals_deferred()
+    @signals_deferred()
     def _start_workers(self, group: Any) -> dict[int, int]:
         self._diagnosis.begin_round([each.global_rank for each in group.workers])
         with nullcontext() if self._kept is None else self._kept.starting():
