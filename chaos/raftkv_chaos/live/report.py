@@ -9,7 +9,8 @@ from raftkv_chaos.live import charts
 from raftkv_chaos.live.figures import RunStatistics
 from raftkv_chaos.live.run import RunOutcome
 from raftkv_chaos.live.workloads import WORKLOADS
-from raftkv_jepsen import formats, page
+from raftkv_jepsen import page
+from raftkv_jepsen.history import pair, read_events
 from raftkv_jepsen.verdict import Validity, Verdict
 
 SHOWN = 10
@@ -125,7 +126,8 @@ def _pages(outcome: RunOutcome, folder: Path) -> Iterator[tuple[str, str]]:
     for name, verdict in outcome.verdicts.items():
         path = folder / "history" / f"{name}.jsonl"
         if verdict.validity is Validity.VIOLATION and path.exists():
-            history = formats.read(path)
+            history = pair(read_events(path.read_text(encoding="utf-8")))
+            history.places = [f"line {number}" for number in range(1, len(history.events) + 1)]
             (folder / f"{name}.html").write_text(page.render(name, history, verdict), encoding="utf-8")
             yield name, f"{name}.html"
 
