@@ -40,6 +40,7 @@ from raftkv.recipes.signal import subscribe
 if TYPE_CHECKING:
     from opentelemetry.trace import Tracer
 
+    from raftkv.client.jobs.worker import Place
     from raftkv.client.transport.spans import CallSpans
 
 MAX_MESSAGE_BYTES = 64 * 1024 * 1024
@@ -143,7 +144,17 @@ class Client(
         self._sessions.is_connected = self._is_connected
         self._sessions.limit_calls(TimeLimitedKV(self), self._timeout)
         self._closed = False
+        self._member_clients: dict[str, Client] = {}
+        """At most one, by its endpoint: for `job()` in an adopted launch."""
         self._spans = None if tracer is None else _spans_of(tracer)
+
+    def _client_of_job(self, place: "Place | None") -> "Client":
+        member = load("raftkv.client.jobs.worker").adopted_member(place)
+        if member is None or self._closed or self.endpoints == (member.endpoints,):
+            return self
+        if member.endpoints not in self._member_clients:
+            self._member_clients.setdefault(member.endpoints, Client(member.endpoints, tls=member.tls, timeout=self._timeout))
+        return self._member_clients[member.endpoints]
 
     def _is_connected(self) -> bool:
         return self._dispatcher is not None and self._dispatcher.connection.endpoint is not None
@@ -211,6 +222,8 @@ class Client(
             await asyncio.wait([closing])
             closing.result()
         self._closed = True
+        for client in self._member_clients.values():
+            await client.close()
 
     async def _close(self, dispatcher: CallDispatcher) -> None:
         await self._sessions.close()

@@ -311,6 +311,10 @@ class RendezvousMethods(ClientPart):
     def lease(self, ttl: int, *, disconnect_grace: float | None = None) -> HeldLease:
         """As `LeaseMethods.lease`."""
 
+    @abstractmethod
+    def _client_of_job(self, place: "Place | None") -> "RendezvousMethods":
+        """This client, or in an adopted launch one of the temporary member."""
+
     def rendezvous(self, job: Data) -> "Rendezvous":
         """A training job: read its status, close it, or take part in it. Makes no call."""
         return Rendezvous(self, self._get_dispatcher, text(job, "the name of a job"))
@@ -321,7 +325,8 @@ class RendezvousMethods(ClientPart):
 
         Makes no call. Raises ConfigError if there is neither.
         """
-        return Worker(self, self._get_dispatcher, place)
+        client = self._client_of_job(place)
+        return Worker(client, client._get_dispatcher, place)
 
     async def jobs(self, *, timeout: float | None = None) -> "Sequence[JobStatus]":
         """The status of all jobs that the user may read, by name."""

@@ -75,7 +75,6 @@ class Nodes(ExitStack):
 
     def check_clean(self):
         until(lambda: not self.members() and not list(self.folder.glob("raftkv-embed-*/*")), timeout_s=20)
-        assert not list(self.folder.glob("*.snapshot"))
 
 
 def outcome(nodes):

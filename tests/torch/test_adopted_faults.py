@@ -10,9 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.client import BlockingClient
 from raftkv.embed.process import RAFTKV
 from tests.torch.adoption import C10D, STATIC, outcome
-from tests.torch.agents import descendants
+from tests.torch.agents import TORCHRUN, descendants
 from tests.torch.recipes import write_stoppable_program
 
 exhaustive = pytest.mark.exhaustive
@@ -24,6 +25,17 @@ import os, torch
 from raftkv.torch import checkpoint
 for step in checkpoint.steps({"model": torch.nn.Linear(1, 1)}, "saves", total=int(os.environ["STEPS"]), every=1):
     print(f"trained {step}.")
+"""
+OWN_CLIENT = """
+import os, sys
+from raftkv.client import BlockingClient
+assert repr(BlockingClient()) == "<BlockingClient 127.0.0.1:2379>"
+assert os.environ["RAFTKV_TOKEN"] == "of a lock"
+os.environ.setdefault("RAFTKV_ENDPOINTS", sys.argv[1])
+with BlockingClient() as client:
+    job = client.job()
+    job.announce(7, "/saves/7")
+    client.put(job.place.job, str(client.job().latest().step))
 """
 HANGS = """
 import signal, torch.distributed as dist
@@ -286,11 +298,24 @@ def test_requested_timeout_also_ends_the_node_that_hangs(unchanged):
 
 
 @exhaustive
-def test_keys_that_a_worker_has_written_to_the_member_are_saved(unchanged):
-    node = unchanged.start("--standalone", 0, work=f"{shlex.join(RAFTKV)} put result 42", **SECRET)
-    assert outcome([node]) == "0/1 exit 0"
-    (file,) = node.said(r"WARNING.* saved to (\S+snapshot)")
-    subprocess.run([*RAFTKV, "snapshot", "status", file], check=True)
+@pytest.mark.parametrize("secret", [{}, SECRET], ids=["plain", "secret"])
+def test_own_client_of_a_script_keeps_its_cluster_and_only_its_job_is_on_the_member(unchanged, endpoints, secret):
+    Path(unchanged.folder, "own.py").write_text(OWN_CLIENT)
+    node = unchanged.start("--standalone", 0, program=f"own.py {endpoints}", RAFTKV_TOKEN="of a lock", **secret)
+    assert node.wait() == 0
+    with BlockingClient(endpoints) as client:
+        assert client.get(node.job()).value == b"7"
+        assert node.job() not in [each.job for each in client.jobs()]
+
+
+@exhaustive
+def test_launch_by_a_worker_keeps_its_own_cluster(unchanged, endpoints):
+    Path(unchanged.folder, "steps.py").write_text(WITH_STEPS)
+    job = unchanged.folder.name
+    inner = f"{shlex.join(TORCHRUN)} --rdzv-backend raftkv --rdzv-endpoint {endpoints} --rdzv-id {job} steps.py"
+    assert outcome([unchanged.start("--standalone", 0, f"job={job}", inner, STEPS="2")]) == "0/1 exit 0"
+    with BlockingClient(endpoints) as client:
+        assert client.rendezvous(job).latest().step == 2
 
 
 @exhaustive

@@ -5,6 +5,7 @@
 torchrun passes the worker's job, node and rank in environment variables; `client.job()` reads them.
 """
 
+import json
 import math
 import os
 import signal
@@ -12,6 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from raftkv.client.environment import Access, access_from
 from raftkv.client.jobs.calls import (
     JobClient,
     barrier_request,
@@ -47,6 +49,8 @@ SIZE_TRIALS = "RAFTKV_SIZE_TRIALS"
 """Not empty if both the agent and the cluster treat an untried size as a trial."""
 JOB_NAMING = "RAFTKV_JOB_NAMING"
 """Only in an adopted launch: whether the job's name is `given` or `generated`."""
+ADOPTED_MEMBER = "RAFTKV_ADOPTED_MEMBER"
+"""Only in an adopted launch, in place of RAFTKV_ENDPOINTS: that would direct the script's own keys and locks to a temporary member."""
 UNVERIFIED = "RAFTKV_UNVERIFIED"
 """The entries of a training's state that may differ after a resume."""
 _LOCAL_RANK, _LOCAL_WORLD_SIZE = "LOCAL_RANK", "LOCAL_WORLD_SIZE"
@@ -115,6 +119,21 @@ def place_from(environment: Mapping[str, str] = os.environ) -> Place:
         raise ConfigError(f"{missing.args[0]} is not set: was this process started by an agent of raftkv?") from None
     except ValueError as error:
         raise ConfigError(f"{TOKEN}, {ROUND}, {RESTARTS}, {_LOCAL_RANK} and {_LOCAL_WORLD_SIZE} are numbers: {error}") from None
+
+
+def adopted_environment(variables: Mapping[str, str], access: Access) -> dict[str, str]:
+    """An agent's `variables` for its workers, without those that have a meaning outside a job."""
+    member = access.environment()
+    kept = {name: value for name, value in variables.items() if name not in member and name != _OLD_TOKEN}
+    return kept | {ADOPTED_MEMBER: json.dumps({JOB: variables[JOB], NODE: variables[NODE], **member})}
+
+
+def adopted_member(place: Place | None = None) -> Access | None:
+    """The temporary member that has the job of `place`, or of this process. A launch by a worker inherits the variable, but not the job."""
+    if not (text := os.environ.get(ADOPTED_MEMBER)):
+        return None
+    member, place = json.loads(text), place or place_from()
+    return access_from(member) if (member[JOB], member[NODE]) == (place.job, place.node) else None
 
 
 def _node_counts(worker_counts: Sequence[int], workers_of_node: int) -> list[int]:

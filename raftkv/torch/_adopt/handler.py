@@ -31,7 +31,7 @@ from raftkv.client import Client, Round
 from raftkv.client.environment import Access
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.participant import DEFAULT_TTL_S, Participant, channel_of
-from raftkv.client.jobs.worker import JOB_NAMING
+from raftkv.client.jobs.worker import JOB_NAMING, adopted_environment
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.client.transport.endpoint import parse_endpoint
 from raftkv.embed.settings import SECRET
@@ -46,7 +46,7 @@ from raftkv.torch._adopt.handshake import POLL_S, Adoption, Declined, Handshake,
 from raftkv.torch._adopt.launch import Launch
 from raftkv.torch._adopt.master import REACH_S, master_ended
 from raftkv.torch._adopt.stops import stop_workers
-from raftkv.torch._launch.agent import SHUTDOWN_TIMEOUT_S, State
+from raftkv.torch._launch.agent import State
 from raftkv.torch._launch.exits import Exits, Outcome
 from raftkv.torch._launch.handler import RaftkvRendezvous
 from raftkv.torch._launch.launcher import calling_agent, calling_config, without_traceback
@@ -58,7 +58,7 @@ AGENTS = "/raftkv/adopt/agents/"
 """A key for each agent, on its lease."""
 STORE_ADDRESS = "raftkv/adopt/store"
 LINGER_S = 5.0
-"""How long the master's member outlives a failure. A scheduler may wait for this agent's exit to end the other nodes."""
+"""Seconds for which the master's member stays up after a failure. A scheduler may wait for this agent's exit to end the other nodes."""
 LINGER_AFTER_SUCCESS_S = 300.0
 """The same after a success or during a planned stop: the timeout of torch's exit barrier."""
 _ELASTIC = "torch.distributed.elastic"
@@ -176,12 +176,11 @@ class AdoptedRendezvous(RaftkvRendezvous):
 
     def _protect_stops(self, agent: Any) -> None:
         stop = agent._stop_workers
-        timeout_s = self._options["shutdown_timeout"] or getattr(agent, "_shutdown_timeout", SHUTDOWN_TIMEOUT_S)
 
         def stop_undisturbed(*args: Any, **options: Any) -> None:
-            if not self._membership.joined().value.node.cut_off:  # those workers must not save
+            if self._hooks is not None and not self._membership.joined().value.node.cut_off:  # those workers must not save
                 has_left = self._master_has_ended or self._has_node_left()
-                stop_workers(agent._pcontext, self._diagnosis.running, timeout_s, has_node_left=has_left)
+                stop_workers(agent._pcontext, self._diagnosis.running, self._hooks._shutdown_timeout_s, has_node_left=has_left)
             stop(*args, **options)
 
         agent._stop_workers = stop_undisturbed
@@ -224,6 +223,9 @@ class AdoptedRendezvous(RaftkvRendezvous):
         self._store_address = RendezvousStoreInfo(host, int(port))
         self._restart_count = world.number - 1
         return super()._prepare_round(store, world, participant)
+
+    def _workers_environment(self, world: Round) -> dict[str, str]:
+        return adopted_environment(super()._workers_environment(world), self._membership.access)
 
     def _serve_workers(self, world: Round) -> str:
         if not self._launch.is_static:

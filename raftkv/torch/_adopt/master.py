@@ -4,7 +4,6 @@ import asyncio
 import os
 import signal
 import socket
-import subprocess
 from collections.abc import AsyncIterator, Collection
 from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from pathlib import Path
@@ -17,12 +16,10 @@ from raftkv.client.loop_thread import run_on_loop
 from raftkv.embed.job import is_this_host, make_private
 from raftkv.embed.keeper import BLOCKED, KeptMember, keep_fresh
 from raftkv.embed.key_folder import key_folder
-from raftkv.embed.process import RAFTKV
 from raftkv.embed.run import Runs
 from raftkv.embed.secret import certificates_from
 from raftkv.embed.settings import SECRET, EmbedSettings, embed_settings
 from raftkv.errors import ConfigError, RaftKVError
-from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.tcp_keepalive import enable_keepalive
 from raftkv.torch._adopt.launch import Launch, label
@@ -33,13 +30,11 @@ START_S = 60.0
 REACH_S = 10.0
 RECONNECT_S = 0.25
 FAILED_CONNECTS = 3
-OUTSIDE_OF_JOBS = (("\0", "/raftkv/"), ("/raftkv0", "\0"))
-"""Ranges of keys."""
 EVERYWHERE = "0.0.0.0"  # noqa: S104 (as torch's store; also for IPv6)
 
 
 class Offer(NamedTuple):
-    """What the other agents learn of the member."""
+    """The member's identity, for the other agents."""
 
     job: str
     cluster: str
@@ -72,9 +67,7 @@ def start_member(launch: Launch, spellings: Collection[str], resources: ExitStac
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
     member.wait_ready(START_S)
     run_on_loop(_wait_for_rules(member.client(), settings))
-    access = _checked_access(launch.host if not is_alone and is_this_host(launch.host) else LOCAL, offer, tls)
-    resources.callback(_save_foreign_keys, access, Path.cwd() / f"raftkv-{offer.cluster}.snapshot")
-    return offer, access
+    return offer, _checked_access(launch.host if not is_alone and is_this_host(launch.host) else LOCAL, offer, tls)
 
 
 def reach_member(launch: Launch, offer: Offer, resources: ExitStack) -> Access:
@@ -117,20 +110,6 @@ async def _connect(host: str, port: int) -> tuple[asyncio.StreamReader, asyncio.
             await asyncio.sleep(REACH_S)
         except OSError:
             return None
-
-
-def _save_foreign_keys(access: Access, file: Path) -> None:
-    """A client without endpoints reaches this member, although its program may mean a cluster at the default address."""
-    with (
-        suppress(RaftKVError),
-        BlockingClient(access.endpoints, tls=access.tls, timeout=REACH_S, wait_for_ready=False) as client,
-    ):
-        if any(client.range(*each, count_only=True).count for each in OUTSIDE_OF_JOBS):
-            log_line(
-                f"WARNING: the temporary member has keys of a program, so it is saved to {file}. Pass endpoints to its client"
-            )
-            command = [*RAFTKV, "snapshot", "save", str(file)]
-            subprocess.run(command, env=os.environ | access.environment(), stdout=subprocess.DEVNULL, check=False)  # noqa: S603
 
 
 def _reserve(host: str, port: int, resources: ExitStack) -> int:

@@ -130,7 +130,7 @@ class RaftkvRendezvous(RendezvousHandler):
                 membership.record_script()
         if world.rank == 0:
             self._exits.clear_file()
-        os.environ.update(membership.environment(world))
+        os.environ.update(self._workers_environment(world))
         address = self._store.address_in(world)
         membership.preloading.choose_command(keeps_workers=keeps_workers)
         return RendezvousInfo(server.store(), world.rank, world.world_size, address)
@@ -180,6 +180,9 @@ class RaftkvRendezvous(RendezvousHandler):
         return reported
 
     # --- joining
+
+    def _workers_environment(self, world: Round) -> dict[str, str]:
+        return self._membership.environment(world)
 
     def _hook_agent(self) -> None:
         if self._hooks is None and (agent := calling_agent()) is not None:

@@ -22,7 +22,7 @@ from xxhash import xxh32_intdigest
 from raftkv.client.environment import access_from
 from raftkv.client.jobs.address import is_local_only
 from raftkv.client.jobs.links import workers_address
-from raftkv.client.jobs.worker import NODE_ADDRESS
+from raftkv.client.jobs.worker import NODE_ADDRESS, adopted_member
 from raftkv.errors import ConfigError, RoundOverError
 from raftkv.log_line import log_line
 from raftkv.torch._loop.torch_private import check_for_votes, copy_default_timeout, end_without_deadlock, gloo_listening_at
@@ -98,7 +98,7 @@ def new_gloo_group(otherwise: str, **options: Any) -> Any:
 
 def _node_address() -> str:
     """That of NCCL's interface, of the route to the cluster, or of --local-addr; empty: all are loopback addresses."""
-    candidates = [workers_address(access_from().endpoints).host, os.environ.get(NODE_ADDRESS, "")]
+    candidates = [workers_address((adopted_member() or access_from()).endpoints).host, os.environ.get(NODE_ADDRESS, "")]
     return next((each for each in candidates if each and not is_local_only(each)), "")
 
 

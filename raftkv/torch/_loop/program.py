@@ -16,7 +16,7 @@ from raftkv.client import BlockingClient, Put, Version
 from raftkv.client.jobs.attempts import slurm_attempt
 from raftkv.client.jobs.calls import change
 from raftkv.client.jobs.config import PREFIX
-from raftkv.client.jobs.worker import JOB, TOKEN, Place, place_from
+from raftkv.client.jobs.worker import JOB, TOKEN, Place, adopted_member, place_from
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.errors import RaftKVError
 from raftkv.log_line import log_line
@@ -40,6 +40,8 @@ def in_job() -> bool:
 
 def connect() -> BlockingClient:
     """A client of the job's cluster. Its calls wait for the cluster, because an error would end the training."""
+    if (member := adopted_member()) is not None:
+        return BlockingClient(member.endpoints, tls=member.tls, timeout=math.inf)
     return BlockingClient(timeout=math.inf)
 
 
