@@ -287,15 +287,9 @@ def event_from_json(fields: Any, number: int, unit: str = "line") -> Event:
     time = fields.get("time")
     if time is not None and not isinstance(time, (int, float)):
         raise HistoryError(f"{unit} {number}: time must be a number")
-    return Event(
-        type=fields["type"],
-        process=fields["process"],
-        f=fields["f"],
-        value=freeze(fields.get("value")),
-        key=freeze(fields.get("key")),
-        time=time,
-        error=None if fields.get("error") is None else str(fields["error"]),
-    )
+    value, key = freeze(fields.get("value")), freeze(fields.get("key"))
+    error = None if fields.get("error") is None else str(fields["error"])
+    return Event(fields["type"], fields["process"], fields["f"], value, key, time, error)  # keywords are slower
 
 
 def pair(events: Iterable[Event]) -> History:

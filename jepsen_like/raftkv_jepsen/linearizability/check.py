@@ -104,12 +104,31 @@ def _intervals_decide(operations: list[Operation], model: CasRegister) -> bool:
     if type(model) in {CasRegister, Register}:
         return True
     with suppress(Exception):  # if the search meets the error too, it names the operation
-        plain = CasRegister()
-        has_same_states = model.__class__.step is CasRegister.step and model.initial() is None
-        if has_same_states and all(model.action(each) == plain.action(each) for each in operations):
+        if model.__class__.step is CasRegister.step and _has_register_actions(model, operations):
             return True
-        return unique_writes.linearizable(operations) and _accepts(model, unique_writes.linearization(operations))
+        if unique_writes.linearizable(operations):
+            return _accepts(model, unique_writes.linearization(operations))
+        return _has_register_actions(model, operations) and _has_register_steps(model, operations)
     return False
+
+
+def _has_register_actions(model: Model, operations: list[Operation]) -> bool:
+    """Also compares the initial state."""
+    plain = CasRegister()
+    return model.initial() is None and all(model.action(each) == plain.action(each) for each in operations)
+
+
+def _has_register_steps(model: Model, operations: list[Operation]) -> bool:
+    """Compares each step that a search could try. Their number is linear in the concurrency; the search is exponential in it."""
+    if model.__class__.demands is not CasRegister.demands:
+        return False
+    plain = CasRegister()
+    for operation, values in unique_writes.possible_values(operations):
+        action = plain.action(operation)
+        for value in values:
+            if tuple(model.step(value, action)) != plain.step(value, action):
+                return False
+    return True
 
 
 def _accepts(model: Model, order: list[Operation]) -> bool:

@@ -12,9 +12,11 @@ exchange argument shows that any other order can be rearranged), and optional on
 """
 
 import heapq
+from bisect import bisect_left, insort
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from operator import attrgetter
 
 from raftkv_jepsen.history import Operation
 from raftkv_jepsen.models.model import Action, Model, note_operation
@@ -98,24 +100,11 @@ def prepare(operations: Sequence[Operation], model: Model) -> PreparedHistory:
     return PreparedHistory(list(codes), returns, _pending(returns), classes, field_bits, guard, ignored)
 
 
-def _returns_before(ends: list[int], calls: list[int]) -> list[int]:
-    """Returns for each call, in ascending order, the number of returns before it."""
-    counts = []
-    place = 0
-    for call in calls:
-        while place < len(ends) and ends[place] < call:
-            place += 1
-        counts.append(place)
-    return counts
-
-
 def _required(pairs: list[tuple[Operation, Action]], ends: list[int], codes: dict[Action, int], model: Model) -> list[Required]:
-    by_call = sorted(range(len(pairs)), key=lambda place: pairs[place][0].call)
-    firsts = dict(zip(by_call, _returns_before(ends, [pairs[place][0].call for place in by_call]), strict=True))
     required = []
     for place, (operation, action) in enumerate(pairs):
         try:
-            required.append(Required(operation, codes[action], model.reads(action), firsts[place], place))
+            required.append(Required(operation, codes[action], model.reads(action), bisect_left(ends, operation.call), place))
         except Exception as error:
             note_operation(error, operation)
             raise
@@ -132,9 +121,8 @@ def _optional(
     pairs.sort(key=lambda pair: pair[0].call)
     demands = model.demands([(action, place) for place, (_, action) in enumerate(required)], [action for _, action in pairs])
     classes: dict[int, Optional] = {}
-    for (operation, action), first in zip(
-        pairs, _returns_before(ends, [operation.call for operation, _ in pairs]), strict=True
-    ):
+    for operation, action in pairs:
+        first = bisect_left(ends, operation.call)
         until = NEVER if demands is None else demands.get(action, -1)
         if first > min(until, len(ends) - 1):
             continue
@@ -152,6 +140,7 @@ def _pending(returns: list[Required]) -> list[tuple[Required, ...]]:
     free: list[int] = []
     used = 0
     now: list[Required] = []
+    by_return = attrgetter("last")
     pending = []
     for place, returning in enumerate(returns):
         for required in begins.get(place, ()):
@@ -160,8 +149,7 @@ def _pending(returns: list[Required]) -> list[tuple[Required, ...]]:
             else:
                 required.bit = 1 << used
                 used += 1
-            now.append(required)
-        now.sort(key=lambda required: required.last)
+            insort(now, required, key=by_return)
         pending.append(tuple(now))
         now.remove(returning)
         heapq.heappush(free, returning.bit.bit_length() - 1)

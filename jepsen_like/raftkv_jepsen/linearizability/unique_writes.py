@@ -7,7 +7,8 @@ point of this *backward zone*. An order exists if and only if no read ends befor
 overlap, and no backward zone is within a forward zone.
 """
 
-from collections.abc import Sequence
+import heapq
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
@@ -71,6 +72,33 @@ def linearization(operations: Sequence[Operation]) -> list[Operation]:
     return sorted([*writes, *reads], key=lambda each: by_value[each.argument if each.f == "write" else each.outcome])
 
 
+def possible_values(operations: Sequence[Operation]) -> Iterator[tuple[Operation, list[Any]]]:
+    """Yields each operation with all values that the register may hold just before it, in any order that respects real time.
+
+    As in the search (`CasRegister.demands`), an open write counts only until the last read of its value.
+    """
+    spans = sorted(((each.end, each) for each in operations if each.end is not None), key=lambda span: span[0])
+    last_read = {each.outcome: end for end, each in spans if each.f == "read"}
+    open_writes = (each for each in operations if each.end is None and each.f == "write")
+    spans += [(last_read[each.argument], each) for each in open_writes if last_read.get(each.argument, BEFORE_ALL) >= each.call]
+    spans.sort(key=lambda span: span[1].call)
+    write_ends: dict[Any, int] = {None: BEFORE_ALL}  # of the values that may not be overwritten yet
+    pending: list[tuple[int, int, Operation, list[Any]]] = []
+    for number, (end, operation) in enumerate(spans):
+        while pending and pending[0][0] < operation.call:
+            _, _, ended, values = heapq.heappop(pending)
+            yield ended, values
+            if ended.f == "write" and ended.end is not None:
+                write_ends = {value: place for value, place in write_ends.items() if place >= ended.call}
+        earlier = list(write_ends)
+        if operation.f == "write":
+            write_ends[operation.argument] = end
+            for _, _, _, values in pending:
+                values.append(operation.argument)
+        heapq.heappush(pending, (end, number, operation, earlier))
+    yield from ((operation, values) for _, _, operation, values in pending)
+
+
 def _clusters(operations: Sequence[Operation], until: int) -> list[ValueCluster] | None:
     """Groups the operations by value. Returns None if a read returned a value before it was written, or one that was never written."""
     by_value: dict[Any, ValueCluster] = {None: ValueCluster(BEFORE_ALL, BEFORE_ALL, BEFORE_ALL, seen=True)}
@@ -78,14 +106,16 @@ def _clusters(operations: Sequence[Operation], until: int) -> list[ValueCluster]
         if operation.f == "write" and operation.call <= until:
             ended = operation.end is not None and operation.end <= until
             end = operation.end if ended and operation.end is not None else FOREVER
-            by_value[operation.argument] = ValueCluster(operation.call, end, operation.call, seen=ended)
+            by_value[operation.argument] = ValueCluster(operation.call, end, operation.call, ended)
     for operation in operations:
         if operation.f == "read" and operation.end is not None and operation.end <= until:
             cluster = by_value.get(operation.outcome)
             if cluster is None or operation.end < cluster.written:
                 return None
-            cluster.first_end = min(cluster.first_end, operation.end)
-            cluster.last_call = max(cluster.last_call, operation.call)
+            if operation.end < cluster.first_end:  # noqa: PLR1730  (faster than min and max)
+                cluster.first_end = operation.end
+            if operation.call > cluster.last_call:  # noqa: PLR1730
+                cluster.last_call = operation.call
             cluster.seen = True
     return [cluster for cluster in by_value.values() if cluster.seen]
 
