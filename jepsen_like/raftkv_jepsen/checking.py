@@ -57,7 +57,8 @@ def check_in_order(
 
 def _validity_by_time(model: str | Model, request: CheckRequest, *, by_key: bool | None) -> Validity:
     try:
-        return _check_by_key(model, replace(request, history=by_time(request.history)), by_key=by_key).validity
+        history = by_time(request.history, allow_untimed_faults=True)
+        return _check_by_key(model, replace(request, history=history), by_key=by_key).validity
     except JepsenError:
         return Validity.UNKNOWN
 

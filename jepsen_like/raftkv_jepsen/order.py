@@ -88,13 +88,15 @@ def _lines_of_files(files: Mapping[str, LoadedHistory]) -> dict[str, str]:
     return {f"{name}, {place}": f"{name}, {line}" for name, each in files.items() for place, line in each.find_lines().items()}
 
 
-def by_time(history: History) -> History:
+def by_time(history: History, *, allow_untimed_faults: bool = False) -> History:
     """Returns the history in the order of its times. The lines still decide which completion belongs to which invocation.
 
+    `allow_untimed_faults` gives such a fault the time of the event before it. That is a guess, and can change a lock's verdict.
+
     Raises:
-        HistoryError: an event other than a fault has no time, or time goes back within a process.
+        HistoryError: an event has no time, or time goes back within a process.
     """
-    times = list(_times(history))
+    times = list(_times(history, allow_untimed_faults=allow_untimed_faults))
     instants = groupby(sorted(range(len(times)), key=times.__getitem__), key=times.__getitem__)
     order = [position for _, positions in instants for position in _concurrent(list(positions), history.events)]
     moved = {old: new for new, old in enumerate(order)}
@@ -107,11 +109,11 @@ def by_time(history: History) -> History:
     return replace(history, operations=operations, events=events, places=places, faults=list(fault_periods(events)))
 
 
-def _times(history: History) -> Iterator[float]:
+def _times(history: History, *, allow_untimed_faults: bool) -> Iterator[float]:
     latest: dict[Process, float] = {}
     previous = -math.inf
     for position, event in enumerate(history.events):
-        if event.time is None and event.type == "fault":
+        if event.time is None and event.type == "fault" and allow_untimed_faults:
             yield previous
             continue
         if event.time is None or isinstance(event.time, bool) or not -math.inf < event.time < math.inf:

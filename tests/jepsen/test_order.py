@@ -131,11 +131,14 @@ def test_jitter_does_not_hide_a_concatenation(check, dump):
     assert check(WRITE + reads, dump=dump)[0] == 0
 
 
-def test_a_fault_needs_no_time(check):
+def test_a_fault_needs_a_time_only_for_time_order(check):
     fault = {"type": "fault", "process": "nemesis", "f": "kill", "value": "start"}
     assert check([*STALE, fault])[0] == 2
-    assert check([*STALE, fault], order="time") == (1, "")
-    assert check([fault, *FRESH], order="time") == (0, "")
+    assert check([fault, *WRITE]) == (0, "")
+    assert check([fault | {"time": 0}, *FRESH], order="time") == (0, "")
+    for code, error in (check([fault, *FRESH], order="time"), check(WRITE, [fault])):
+        assert code == 2
+        assert "line 1 has no time" in error
 
 
 def test_a_merge_skips_an_empty_file_but_needs_some_history(check):
