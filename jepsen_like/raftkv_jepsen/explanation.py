@@ -1,4 +1,4 @@
-"""What a report adds to a verdict: the model's states along the prefix, and the writes that could explain a wrong value.
+"""Computes the model's states along the prefix for a report, and finds the writes that could explain a wrong value.
 
 Both are computed after the search, so a check without a report does not pay for them.
 """

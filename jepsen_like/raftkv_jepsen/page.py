@@ -139,7 +139,7 @@ class Failure:
 
 
 class Annotations:
-    """What the page shows about each operation of the history, by the position of its call."""
+    """The labels, tooltips and file lines of a history's operations, indexed by call position."""
 
     def __init__(self, history: History, verdict: Verdict, model: Model | None, index: Index, failure: Failure) -> None:
         self._lines = history.lines()
