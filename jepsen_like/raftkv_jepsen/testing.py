@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Literal
 
 from raftkv.clock import SystemClock
-from raftkv_jepsen import formats, page
+from raftkv_jepsen import formats
 from raftkv_jepsen.checkers import CheckRequest
 from raftkv_jepsen.checking import check_in_order, find_model
 from raftkv_jepsen.errors import HistoryError, JepsenError, ModelError
@@ -74,6 +74,8 @@ def check_history(
 
 def write_report(verdict: Verdict, path: str | Path, *, title: str = "History") -> None:
     """Writes a verdict of `check_history` as a self-contained HTML file."""
+    from raftkv_jepsen import page  # noqa: PLC0415  (a check without a report starts faster)
+
     if not isinstance(verdict, HistoryVerdict):
         raise TypeError("write_report needs a verdict of check_history")
     # JSON strings may hold lone surrogates, which UTF-8 cannot encode.
