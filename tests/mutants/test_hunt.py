@@ -54,6 +54,17 @@ def worker(monkeypatch):
     return install
 
 
+@pytest.fixture
+def found(monkeypatch, tmp_path):
+    """Gives the command a record of its own, in which seed 0 has found every bug. Returns its path."""
+    found = tmp_path / "found.toml"
+    monkeypatch.setattr(command, "REPORT", tmp_path / "report.md")
+    monkeypatch.setattr(command, "load_record", lambda: table.load_record(found))
+    monkeypatch.setattr(command, "save_record", lambda outcomes: table.save_record(outcomes, found))
+    save_record([MutantOutcome(each, Find("raft", 0, "earlier")) for each in MUTANTS], found)
+    return found
+
+
 def test_a_rig_a_test_and_the_simulator_find_bugs_that_the_same_seeds_lack_without_them():
     tested = replace(mutant("R24"), finders=("tests:tests/server/replica/test_read_index.py",))
     outcomes = search([mutant("R3"), tested, replace(mutant("R5b"), finders=("machines",))], SearchBudget(seeds=5), {})
@@ -97,23 +108,51 @@ def test_a_search_goes_on_after_a_seed_that_also_fails_without_the_bug(worker):
     assert (outcome.false_finds[0].seed, outcome.find.seed) == (0, 1)
 
 
-def test_an_interrupted_campaign_keeps_its_results_and_is_resumed(worker, monkeypatch, tmp_path):
+def test_an_interrupted_campaign_keeps_its_results_and_is_resumed(worker, found, tmp_path):
     def result_of(hunt):
         if len(hunts) == 3:
             raise OSError("interrupted")
         return HuntResult(1, 0.0, "failed" if hunt.edits else "")
 
-    found = tmp_path / "found.toml"
-    monkeypatch.setattr(command, "REPORT", tmp_path / "report.md")
-    monkeypatch.setattr(command, "load_record", lambda: table.load_record(found))
-    monkeypatch.setattr(command, "save_record", lambda outcomes: table.save_record(outcomes, found))
-    save_record([MutantOutcome(each, Find("raft", 0, "earlier")) for each in MUTANTS], found)
     hunts = worker(result_of)
     arguments = ["--only", "R2,R3", "--jobs", "1", "--write", str(tmp_path / "page.md")]
     assert CliRunner().invoke(command.mutants, arguments).exit_code == 1
     assert "has not reached them: R3." in " ".join((tmp_path / "page.md").read_text().split())
     assert CliRunner().invoke(command.mutants, [*arguments, "--resume"]).output.startswith("[1/1] R3 ")
     assert all(outcome.verified for outcome in load_record(found).values())
+
+
+def test_the_shards_together_hunt_each_bug_once_and_write_what_a_whole_campaign_does(worker, found, tmp_path):
+    hunts = worker(lambda hunt: HuntResult(1, 9.0, "failed" if hunt.edits else ""))
+    manual = tmp_path / "page.md"
+    arguments = ["--only", "R1,R2,R3", "--jobs", "1", "--write", str(manual)]
+    for shard in ("1/2", "2/2"):
+        assert CliRunner().invoke(command.mutants, [*arguments, "--shard", shard]).exit_code == 0
+    assert [hunt.edits for hunt in hunts if hunt.edits] == [mutant(name).edits for name in ("R1", "R3", "R2")]
+    written = found.read_text(), manual.read_text()
+    assert CliRunner().invoke(command.mutants, arguments).exit_code == 0
+    assert (found.read_text(), manual.read_text()) == written
+
+
+@pytest.mark.parametrize("shard", ["0/2", "3/2", "1/0", "2", "a/b", ""])
+def test_a_shard_that_does_not_exist_is_rejected(shard):
+    assert "is not K/N" in CliRunner().invoke(command.mutants, ["--shard", shard]).output
+
+
+def test_a_stale_seed_is_reported_until_it_is_renewed(worker, found, tmp_path):
+    def run(*arguments):
+        result = CliRunner().invoke(command.mutants, ["--only", "R3", *arguments])
+        return result.exit_code, "no longer find their bug: R3" in result.output
+
+    def fail_at_seed_4(hunt):
+        fails = hunt.edits and hunt.first_seed <= 4 < hunt.first_seed + hunt.seeds
+        return HuntResult(5 - hunt.first_seed, 0.0, "failed") if fails else HuntResult(hunt.seeds, 0.0)
+
+    worker(fail_at_seed_4)
+    assert run("--kept") == (1, True)
+    assert run("--write", str(tmp_path / "page.md")) == (0, True)
+    assert load_record(found)["R3"].find.seed == 4
+    assert run("--kept") == (0, False)
 
 
 def test_the_record_has_a_line_for_each_bug_and_the_manual_is_made_from_it():

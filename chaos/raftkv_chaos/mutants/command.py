@@ -1,6 +1,7 @@
 """`raftkv-chaos mutants`: plants each bug of the catalogue and reports what finds it."""
 
 import asyncio
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from itertools import count
@@ -9,7 +10,7 @@ from typing import TextIO
 
 import click
 
-from raftkv_chaos.mutants.campaign import CampaignError, MutantOutcome, SearchBudget, campaign
+from raftkv_chaos.mutants.campaign import CampaignError, Find, MutantOutcome, SearchBudget, campaign
 from raftkv_chaos.mutants.finders import ALIASES, FINDERS
 from raftkv_chaos.mutants.hunt import ROOT
 from raftkv_chaos.mutants.mutant import Mutant, load_mutants
@@ -23,6 +24,7 @@ EXAMPLES = """
 Examples:
   raftkv-chaos mutants --only R3,W --jobs 4   the bug R3, and all of watches
   raftkv-chaos mutants --kept                 only the seeds that found the bugs before
+  raftkv-chaos mutants --shard 2/4            the second of four parts
   raftkv-chaos mutants --write docs/internals/mutants.md --resume
   raftkv-chaos mutants --plant bugs.toml --seconds 300
 
@@ -38,6 +40,7 @@ A file for --plant has a table for each bug:
 
 @click.command("mutants", epilog=EXAMPLES, short_help="Plant known bugs, and report which test finds each.")
 @click.option("--only", default="", help="Comma-separated ids or their first letters, such as R3,W,K1b.  [default: all]")
+@click.option("--shard", default="1/1", metavar="K/N", help="Hunt only every Nth bug, starting with the Kth.")
 @click.option("--plant", type=click.File(encoding="utf-8-sig"), help="Hunt the bugs of this file instead of the catalogue's.")
 @click.option(
     "--finder",
@@ -62,6 +65,7 @@ A file for --plant has a table for each bug:
 def mutants(
     *,
     only: str,
+    shard: str,
     plant: TextIO | None,
     finders: tuple[str, ...],
     budget: int,
@@ -74,8 +78,8 @@ def mutants(
 ) -> None:
     """Plant each bug of the catalogue, one at a time, and report what finds it.
 
-    The bugs that were quickest to find come first, each with the seed that found it before. Needs a checkout of the repository.
-    Exits with 1 if a bug is not found.
+    The bugs that were quickest to find come first, each with the seed that found it before. If that seed is stale, the search
+    goes on with others. Needs a checkout of the repository. Exits with 1 if a bug is not found.
     """
     if not (ROOT / "tests" / "server" / "raft").is_dir():
         raise click.ClickException("run this command in a checkout of the repository: some bugs are found by the test suite")
@@ -84,7 +88,7 @@ def mutants(
     if plant is not None and (kept or resume or page_path is not None):
         raise click.UsageError("the bugs of --plant have no record, so --kept, --resume and --write do not apply")
     record = load_record() if plant is None else {mutant.id: MutantOutcome(mutant) for mutant in _read(plant)}
-    chosen = [one for one in _chosen(record, only) if not (resume and one.verified and one.find)]
+    chosen = [one for one in _chosen(record, only)[_shard(shard)] if not (resume and one.verified and one.find)]
     chosen.sort(key=lambda one: (one.find is None, one.seconds))
     recorded = {one.mutant.id: one.find for one in chosen if one.find and (kept or (first_seed is None and not finders))}
     hunted = [replace(one.mutant, finders=_checked(finders) or one.mutant.finders) for one in chosen]
@@ -101,6 +105,9 @@ def mutants(
     except* CampaignError as errors:
         raise click.ClickException(str(errors.exceptions[0])) from None
     click.echo("\n" + summary(outcomes))
+    if stale := ",".join(one.mutant.id for one in outcomes if _is_stale(recorded.get(one.mutant.id), one.find)):
+        advice = "" if page_path else ". Renew them with --only and --write."
+        click.echo(f"Stale seeds, which no longer find their bug: {stale}{advice}")
     if any(outcome.find is None and not outcome.mutant.equivalent for outcome in outcomes):
         raise SystemExit(1)
 
@@ -117,6 +124,17 @@ def _chosen(record: Mapping[str, MutantOutcome], only: str) -> list[MutantOutcom
     if unknown := [name for name in names if not any(name in {identifier, identifier[:1]} for identifier in record)]:
         raise click.BadParameter(f"unknown mutants: {', '.join(unknown)}", param_hint="--only")
     return [one for identifier, one in record.items() if not names or identifier in names or identifier[:1] in names]
+
+
+def _shard(text: str) -> slice:
+    match = re.fullmatch(r"(\d{1,9})/(\d{1,9})", text)
+    if match is None or not 1 <= int(match[1]) <= int(match[2]):
+        raise click.BadParameter(f"{text} is not K/N with K from 1 to N, such as 2/4", param_hint="--shard")
+    return slice(int(match[1]) - 1, None, int(match[2]))
+
+
+def _is_stale(recorded: Find | None, find: Find | None) -> bool:
+    return recorded is not None and (find is None or (find.finder, find.seed) != (recorded.finder, recorded.seed))
 
 
 def _checked(finders: tuple[str, ...]) -> tuple[str, ...]:
