@@ -1,27 +1,36 @@
 """The simulator demands nothing that a correct cluster cannot do."""
 
 import asyncio
+from contextlib import nullcontext
 from dataclasses import replace
 from random import Random
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
+from raftkv.errors import StorageError
 from raftkv.pb import rpc
 from raftkv.server.state.command import LEASE_GRANT, PUT, body
 from raftkv_chaos.sim.checks.convergence import MIN_RECOVERY_S, Convergence
 from raftkv_chaos.sim.checks.judge import judge
+from raftkv_chaos.sim.checks.violation import ViolationError
+from raftkv_chaos.sim.clients.locks import Holdings, QueueWorker
+from raftkv_chaos.sim.clients.watches import WATCH
 from raftkv_chaos.sim.cluster import SimCluster
 from raftkv_chaos.sim.knobs import draw_setup
+from raftkv_chaos.sim.machine.calls import SimCaller, SimStream
 from raftkv_chaos.sim.machine.logs import captured_logs
 from raftkv_chaos.sim.machine.loop import run
+from raftkv_chaos.sim.scripts.tcpstore import large_items
 from raftkv_chaos.sim.thresholds import lowered
 from raftkv_jepsen.history import Event
 from raftkv_jepsen.verdict import Validity
 
 
-def simulate(scenario):
-    """Runs a scenario on three healthy members."""
-    violations, setup = [], draw_setup(0, nodes=3, kinds=())
+def simulate(scenario, nodes=3):
+    """Runs a scenario on healthy members."""
+    violations, setup = [], draw_setup(0, nodes=nodes, kinds=())
     setup = replace(setup, knobs=replace(setup.knobs, max_append_bytes=4096, max_inflight_messages=256, max_committed_bytes=1))
 
     async def main():
@@ -61,6 +70,128 @@ def test_no_disk_is_lost_while_a_healthy_member_is_being_removed():
         assert not cluster.lose_volume(followers[1].number)
 
     simulate(scenario)
+
+
+def damage(cluster, number):
+    """Returns whether the simulator allows it."""
+    cluster.corrupt_disk(number, lambda _: True)
+    return cluster.is_corrupted(number)
+
+
+async def operate(cluster, action):
+    cluster.operate(action, 0)
+    await asyncio.gather(*cluster._tasks)
+
+
+@pytest.mark.parametrize(("voters", "survives"), [(1, False), (2, True)])
+def test_a_member_that_awaits_its_promotion_is_damaged_only_if_the_others_remain_a_majority(voters, survives):
+    """The only running node is a learner that has not heard of the new member."""
+
+    async def scenario(cluster, leader, _followers):
+        lagging, new = voters + 1, voters + 2
+        await operate(cluster, "add-learner")
+        await asyncio.sleep(2)
+        cluster.machines[lagging].instance.time.pause()
+        await operate(cluster, "add")
+        assert leader.raft.membership.learners == (lagging, new)
+        for number in cluster.machines.keys() - {lagging}:
+            cluster.end(number, power=False)
+        damaged = damage(cluster, new)
+        for number in cluster.machines:
+            cluster.start(number)
+        await asyncio.sleep(8)
+        assert new in leader.raft.membership.voters
+        await Convergence(cluster, MIN_RECOVERY_S, Random(0)).check_core()
+        assert damaged == survives
+
+    simulate(scenario, voters)
+
+
+@pytest.mark.parametrize(("voters", "survives"), [(1, False), (2, True)])
+def test_a_damaged_learner_is_promoted_only_if_the_others_remain_a_majority(voters, survives):
+    async def scenario(cluster, leader, _followers):
+        await operate(cluster, "add-learner")
+        await asyncio.sleep(2)
+        assert damage(cluster, voters + 1)
+        await operate(cluster, "promote")
+        assert (voters + 1 in leader.raft.membership.voters) == survives
+
+    simulate(scenario, voters)
+
+
+def test_a_removal_that_only_stopped_nodes_know_limits_the_damage():
+    async def scenario(cluster, leader, followers):
+        removed, other = followers
+        removed.instance.time.pause()
+        await begin_removal(cluster, removed)
+        await asyncio.sleep(1)
+        for machine in (leader, other):
+            cluster.end(machine.number, power=False)
+        assert [len(voters) for voters in cluster.memberships()] == [3]
+        assert not damage(cluster, other.number)
+
+    simulate(scenario)
+
+
+def test_a_check_that_reads_a_damaged_entry_before_its_node_raises_no_alarm():
+    async def scenario(cluster, leader, followers):
+        assert damage(cluster, followers[0].number)
+        with patch.object(cluster.invariants, "check", side_effect=StorageError("checksum mismatch")):
+            cluster.environment.on_step(followers[0].instance)
+            with pytest.raises(StorageError):
+                cluster.environment.on_step(leader.instance)
+
+    simulate(scenario)
+
+
+def test_a_stream_that_a_node_abandons_no_longer_counts_for_its_backlog():
+    async def scenario(cluster, leader, _followers):
+        caller = SimCaller(asyncio.get_running_loop(), Random(0), cluster.network)
+        stream, limit = SimStream(caller, leader.instance, WATCH, lambda _: None), leader.instance.replica.watches.backlog_limit
+        stream.send_request(rpc.WatchRequest(create_request=rpc.WatchCreateRequest(key=b"key")))
+        await asyncio.sleep(0.1)
+        await leader.instance.replica.propose(body(PUT, rpc.PutRequest(key=b"key").SerializeToString()))
+        await asyncio.sleep(0.1)
+        stream.stalled = True
+        limit.count()
+        assert limit.backlog_bytes > 0
+        stream.abandon()
+        await asyncio.sleep(0.1)
+        limit.count()
+        assert limit.backlog_bytes == 0
+
+    simulate(scenario, 1)
+
+
+@pytest.mark.parametrize(("as_etcd", "attempt", "is_allowed"), [(True, 1, True), (True, 2, False), (False, 1, False)])
+def test_a_put_without_a_request_id_may_add_an_item_again_after_it_was_done(as_etcd, attempt, is_allowed):
+    job = AsyncMock(value=b"<item>", attempt=attempt)
+    worker = Mock(holdings=Holdings(Mock()), unique=lambda: "item", use=AsyncMock())
+    worker.client.queue.return_value = AsyncMock(claim=AsyncMock(return_value=job))
+    worker.loop.proxies = {2379: Mock(as_etcd=as_etcd)}
+
+    def act(at_s, *, puts):
+        worker.cluster.now.return_value, worker.rng.random.return_value = at_s, 0.0 if puts else 0.99
+        run(QueueWorker.hold(worker))
+
+    act(1, puts=True)
+    act(2, puts=False)
+    job.done.assert_awaited_once()
+    with nullcontext() if is_allowed else pytest.raises(ViolationError, match="was done or never put"):
+        act(3, puts=False)
+
+
+@pytest.mark.parametrize("honored", [False, True])
+def test_a_script_overfills_the_room_for_responses_only_if_acknowledgements_free_it(honored):
+    async def pop_what_was_pushed(_method, request):
+        return SimpleNamespace(results=[None, request.changes[0]])
+
+    member, stage = Mock(up=True), Mock(start=lambda work: work)
+    member.state.requests = SimpleNamespace(leader_drops=True, honors_acknowledgements=honored)
+    stage.name, stage.client.call = "queue", AsyncMock(side_effect=pop_what_was_pushed)
+    stage.program.cluster.reachable.return_value = [member, Mock(up=False, instance=None)]
+    run(large_items(stage))
+    assert (stage.client.call.await_count > 1) == honored
 
 
 def test_a_node_need_not_apply_entries_faster_than_its_disk_allows():

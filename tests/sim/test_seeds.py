@@ -47,20 +47,9 @@ def test_no_volume_is_lost_while_a_stopped_member_has_never_caught_up() -> None:
     assert result.verdict != VIOLATION, str(result)
 
 
-@pytest.mark.exhaustive
-def test_a_check_that_reads_a_damaged_entry_before_its_node_raises_no_alarm() -> None:
-    result = run_seed(680094, workload="api")
-    assert result.verdict == OK, str(result)
-
-
 def test_a_member_may_learn_of_its_removal_while_the_only_other_one_restarts() -> None:
     result = run_seed(9302843, workload="swarm")
     assert result.verdict == OK, str(result)
-
-
-def test_a_put_without_a_request_id_may_add_an_item_again_after_it_was_done() -> None:
-    result = run_seed(9400809, workload="swarm")
-    assert result.verdict != VIOLATION, str(result)
 
 
 @pytest.mark.exhaustive
@@ -72,18 +61,6 @@ def test_groups_meet_once_a_removed_node_without_peers_is_stopped() -> None:
 @pytest.mark.exhaustive
 def test_a_paused_survivor_may_read_the_checkpoint_of_a_later_world():
     result = run_seed(2636520302, workload="swarm")
-    assert result.verdict == OK, str(result)
-
-
-@pytest.mark.exhaustive
-def test_a_stream_that_a_node_abandons_no_longer_counts_for_its_backlog():
-    result = run_seed(9800244, workload="load")
-    assert result.verdict == OK, str(result)
-
-
-@pytest.mark.exhaustive
-def test_acknowledgements_may_free_no_room_until_all_members_were_reachable():
-    result = run_seed(9800492, workload="client")
     assert result.verdict == OK, str(result)
 
 

@@ -8,7 +8,7 @@ other voters are no majority, because no system could survive that.
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from traceback import format_exception
 from typing import Protocol
@@ -103,6 +103,10 @@ class SimCluster:
         """The number of the machine whose state was changed on purpose, and is not checked any more."""
         self._removed: set[int] = set()
         """The removals that nodes had applied when they ended."""
+        self._ended_with: tuple[int, tuple[int, ...]] = (0, ())
+        """The highest applied index with which a node has ended, and the voters at that index."""
+        self._staying_learners: set[int] = set()
+        """Numbers of the machines that the operator has added as learners, and has not tried to promote."""
         self.failpoints: list[tuple[int, str, Callable[[int], None]]] = []
         """Failpoints that no node has reached yet: (number of the machine, or 0 for any; name; action)."""
         self.message_checks: list[Callable[[Message, NodeInstance], None]] = []
@@ -268,6 +272,7 @@ class SimCluster:
                 self.activities.observe(machine.instance, STOPPING)
             self.note(f"node {number}", "loses power" if power else "ends")
             self._removed.update(machine.instance.machine.removed)
+            self._ended_with = max(self._ended_with, _applied_voters(machine))
             machine.end(self.network, power=power, graceful=graceful)
             self.sockets.end(number, power=power)
 
@@ -331,13 +336,20 @@ class SimCluster:
         )
 
     def _majority_keeps_data(self, number: int) -> bool:
-        """Returns whether a majority of the voters keeps its data if this machine loses its disk."""
-        damaged = {
-            machine.member_id for machine in self.machines.values() if machine.damaged or machine.number in self._corrupted
-        }
-        damaged |= self.volumes.lost
-        damaged.add(self.machines[number].member_id)
-        return all(len(damaged.intersection(voters)) * 2 < len(voters) for voters in self.memberships() or [()])
+        """Returns whether a majority of the voters keeps its data if this machine loses its disk, now and after promotions."""
+        damaged = self._damaged_members() | {self.machines[number].member_id}
+        known = self.memberships() or [()]
+        return all(_is_minority(damaged, voters) for voters in known) and self._survives(damaged, self._staying_learners)
+
+    def _damaged_members(self) -> set[int]:
+        machines = self.machines.values()
+        return self.volumes.lost | {each.member_id for each in machines if each.damaged or each.number in self._corrupted}
+
+    def _survives(self, damaged: set[int], staying_learners: set[int]) -> bool:
+        """Assumes the worst: only damaged learners are promoted. Stopped nodes count, because all running ones may lag."""
+        _, voters = max([self._ended_with, *map(_applied_voters, self.running())])
+        candidates = {each.member_id for each in self.machines.values() if each.number not in staying_learners}
+        return _is_minority(damaged, {*voters, *(each for each in damaged & candidates if not self._was_removed(each))})
 
     def corrupt_disk(self, number: int, corrupt: Callable[[SimMachine], bool]) -> None:
         """Corrupts a disk if the cluster can survive it."""
@@ -406,9 +418,14 @@ class SimCluster:
                 elif action == "promote":
                     learners = [m.number for m in self.machines.values() if self._is_learner(m.member_id)]
                     for learner in learners[:1]:
-                        await self.change(ChangeMember.PROMOTE, Member(ID=self.machines[learner].member_id))
+                        await self._promote(learner)
                 else:
                     await self._add(learner=action == "add-learner")
+
+    async def _promote(self, number: int) -> None:
+        if self._survives(self._damaged_members(), self._staying_learners - {number}):
+            self._staying_learners.discard(number)
+            await self.change(ChangeMember.PROMOTE, Member(ID=self.machines[number].member_id))
 
     async def _remove(self, number: int, *, replace: bool) -> None:
         machine = self.machines[number]
@@ -431,6 +448,8 @@ class SimCluster:
         member = _member(number)
         member.name = ""
         member.isLearner = learner
+        if learner:
+            self._staying_learners.add(number)
         self._machine(number, number).joined = False
         try:
             await self.change(ChangeMember.ADD, member)
@@ -493,6 +512,14 @@ class SimCluster:
         """Cancels membership changes in progress."""
         for task in list(self._tasks):
             task.cancel()
+
+
+def _applied_voters(machine: SimMachine) -> tuple[int, tuple[int, ...]]:
+    return machine.state.applied_index, machine.raft.membership.voters
+
+
+def _is_minority(members: set[int], voters: Collection[int]) -> bool:
+    return len(members.intersection(voters)) * 2 < len(voters)
 
 
 def _member(number: int) -> Member:
