@@ -11,7 +11,9 @@ import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.testing.link import Link
+from raftkv_cli.commands.locks import find_named
 from raftkv_cli.processes.health_check import HealthCheck
+from raftkv_cli.root import invoke
 from tests.campaigns import campaign
 from tests.cli.interactive_process import PROGRAMS, RAFTKV, CommandLine
 from tests.harness.preloaded import run_raftkv
@@ -178,3 +180,19 @@ def test_forced_hand_over_ends_one_stuck_hold_and_no_other(client, kind):
         assert raftkv(client, *force).returncode == 0
         assert stuck.lost.wait(50)
         assert kept.verify()
+
+
+@pytest.mark.parametrize("suffix", [pytest.param("", id="key of etcd's clients"), pytest.param("-2", id="key of our client")])
+def test_forced_hand_over_spares_a_later_hold_of_the_same_process(client, monkeypatch, suffix):
+    async def find_before_the_holder_acquires_again(async_client, name):
+        found = await find_named(async_client, name)
+        await async_client.delete(key)
+        await async_client.put(key + suffix, "", lease=lease.id)
+        return found
+
+    monkeypatch.setattr("raftkv_cli.commands.interventions.find_named", find_before_the_holder_acquires_again)
+    with client.lease(60) as lease:
+        key = f"again/{lease.id:x}"
+        client.put(key, "", lease=lease.id)
+        assert invoke(["--endpoints", ",".join(client.endpoints), "hand-over", "again", "--force", "--without-successor"]) == 0
+        assert client.range(key + suffix).kvs

@@ -29,14 +29,15 @@ def windows_of_a_real_member(monkeypatch):
 
 
 async def slow_down(cluster, round_trip_s, bytes_per_s=1e12):
-    """Returns the leader, and a counter of the bytes that each member is sent."""
+    """Returns the leader, and a counter of the bytes that each member is sent. `bytes_per_s` may be a function."""
     leader, loop = await cluster.leader(), asyncio.get_running_loop()
     post, busy_until, sent = cluster.network.post, Counter(), Counter()
 
     def delayed(message):
         link, size = (message.source, message.target), len(encode(message))
         sent[message.target] += size
-        busy_until[link] = max(busy_until[link], loop.time()) + size / bytes_per_s + 1e-8
+        rate = bytes_per_s() if callable(bytes_per_s) else bytes_per_s
+        busy_until[link] = max(busy_until[link], loop.time()) + size / rate + 1e-8
         loop.call_at(busy_until[link] + round_trip_s / 2, post, message)
         return True
 
@@ -135,6 +136,39 @@ def test_the_window_of_a_wide_link_grows_to_its_limit():
             largest = max(largest, window(leader, follower).size)
         assert cluster.now() - began < 1.5
         assert MAX_WINDOW_BYTES / 2 < largest <= MAX_WINDOW_BYTES + MEGABYTE
+
+    simulate(scenario, count=2)
+
+
+async def bytes_in_flight(leader, follower, megabytes):
+    """Writes so much at once. Yields the bytes in flight after each write."""
+    for write in [leader.put("key", "x" * (MEGABYTE // 4)) for _ in range(4 * megabytes)]:
+        await write
+        yield window(leader, follower).size
+
+
+def test_the_window_shrinks_when_the_bandwidth_falls():
+    async def scenario(cluster):
+        bytes_per_s, sizes = 12 * MEGABYTE, []
+        leader, _ = await slow_down(cluster, 0.2, lambda: bytes_per_s)
+        async for size in bytes_in_flight(leader, await cluster.follower(), 30):
+            sizes.append(size)
+            if size > 4 * MEGABYTE:
+                bytes_per_s = 5 * MEGABYTE
+        assert max(sizes) > 4 * MEGABYTE
+        assert max(sizes[-30:]) < 3.5 * MEGABYTE
+
+    simulate(scenario, count=2)
+
+
+def test_the_window_shrinks_while_the_link_is_idle():
+    async def scenario(cluster):
+        leader, _ = await slow_down(cluster, 0.2)
+        follower = await cluster.follower()
+        before = [size async for size in bytes_in_flight(leader, follower, 12)]
+        await asyncio.sleep(10)
+        after = [size async for size in bytes_in_flight(leader, follower, 12)]
+        assert after[0] <= before[0] < max(before)
 
     simulate(scenario, count=2)
 

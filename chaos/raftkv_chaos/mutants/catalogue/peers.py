@@ -4,9 +4,11 @@ from raftkv_chaos.mutants.mutant import Edit, Impossible, Mutant, OneEdit
 
 ADMISSION = "raftkv.server.peer.admission"
 DIALLING = "raftkv.server.peer.dialling"
+FLOW_CONTROL = "raftkv.server.replica.flow_control"
 GREETING = "raftkv.server.peer.greeting"
 INBOUND = "raftkv.server.peer.inbound"
 LINK = "raftkv.server.peer.link"
+SLOW_LINKS = ("tests:tests/server/replica/test_slow_links.py",)
 TCP = ("tests:tests/server/peer/test_tcp.py",)
 
 _one = OneEdit(TCP)
@@ -123,6 +125,33 @@ MUTANTS = (
         "self._admission.request_members()",
         "",
         ("tests:tests/server/peer/test_changed_urls.py",),
+    ),
+    _one(
+        "P6",
+        "a replication window never shrinks",
+        "raftkv.server.raft.progress",
+        "Inflights.widen",
+        "max(size, self._max_bytes)",
+        "max(size, self._wide_bytes)",
+        SLOW_LINKS,
+    ),
+    _one(
+        "P6b",
+        "a replication window does not shrink when the bandwidth falls",
+        FLOW_CONTROL,
+        "_LinkEstimate.delivered",
+        "if took_s <= allowed_s:",
+        "if True:",
+        SLOW_LINKS,
+    ),
+    _one(
+        "P6c",
+        "a replication window does not shrink while its link is idle",
+        FLOW_CONTROL,
+        "_LinkEstimate.probed",
+        "self.window_bytes //= 2",
+        "pass",
+        SLOW_LINKS,
     ),
 )
 
