@@ -38,9 +38,8 @@ fix: $(VENV)/.dev  ## formats the code, and applies the linter's fixes
 test-slow: $(VENV)/.applications $(VENV)/clients/.done  ## faults of real processes, the simulator, the manual and the releases; some: TESTS=tests/docs
 	$(PYTEST) --suite slow $(TESTS)
 
-test-all: tools  ## the gate with every test in its full length, then the other environments and every planted bug (hours)
-	RAFTKV_CAMPAIGNS=full PYTEST_TIMEOUT=1800 .ci/run
-	$(MAKE) test-versions test-oldest-torch test-newest-torch interop applications test-software mutants
+test-all: $(VENV)/.tools $(VENV)/.ui $(VENV)/.applications $(VENV)/clients/.done  ## every test, in stages that resume (hours); some: STAGES="torch slow-2"
+	$(BIN)/python -m tests.stages $(STAGES)
 
 docs: $(VENV)/.dev  ## the tables of settings and of etcd's flags, then the site, in build/site; while writing: .venv/bin/mkdocs serve
 	$(BIN)/python docs/generate.py

@@ -34,9 +34,13 @@ $(SOFTWARE)/.done: $(BIN)/uv tests/software/requirements.txt
 
 # For the clients in Go and C++, for Slurm, for the benchmark of slow disks, and for `interop`.
 TOOLS = golang-go golang-etcd-server-dev g++ pkg-config libgrpc++-dev libprotobuf-dev protobuf-compiler-grpc \
-  slurmctld slurmd slurm-client strace nghttp2-client $(if $(shell command -v npm),,npm)
+  slurmctld slurmd slurm-client curl iproute2 openssl strace nghttp2-client $(if $(shell command -v npm),,npm)
 tools:
 	$(APT_INSTALL) $(TOOLS)
+
+$(VENV)/.tools: $(BIN)/uv
+	$(MAKE) tools
+	touch $@
 
 FRAMEWORKS = accelerate==1.16.0 jax==0.10.2 jaxlib==0.10.2 lightning==2.6.6 opentelemetry-exporter-otlp-proto-http==1.45.2 peft==0.22.0 \
   submitit==1.5.4 torchdata==0.11.0 torchft==0.2.0 transformers==5.27.1 trl==1.20.0

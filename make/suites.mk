@@ -1,4 +1,4 @@
-# The stages of the gate (.ci/run) and of `make test-all`.
+# The stages of the gate (.ci/run) and of `make test-all` (tests/stages.py).
 
 types: $(VENV)/.dev
 	$(BIN)/mypy
@@ -24,7 +24,7 @@ test-grpcio: $(VENV)/.dev  # the client's tests on its other transport
 	RAFTKV_TRANSPORT=grpcio $(PYTEST) $(GRPCIO_TESTS)
 
 applications: $(VENV)/.applications  # the client inside Celery, Django, gunicorn and uvicorn, under faults for five minutes each
-	RAFTKV_CAMPAIGNS=full RAFTKV_APPLICATION_SECONDS=300 $(BIN)/pytest -s -o faulthandler_timeout=0 tests/applications
+	RAFTKV_CAMPAIGNS=full RAFTKV_APPLICATION_SECONDS=300 $(BIN)/pytest -s -o faulthandler_timeout=0 $(OPTIONS) tests/applications
 
 # These programs listen on all interfaces, so they get a network that has only loopback.
 test-software: $(VENV)/.dev $(SOFTWARE)/.done  # Dynamo's runtime and Mooncake through a kill of the leader; needs ip and user namespaces

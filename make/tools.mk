@@ -32,8 +32,9 @@ bench-torch: native $(TORCH_VENV)/.done  # kills and rendezvous beside c10d and 
 	$(TORCH_BENCH) benchmarks.goodput --faults 12
 
 MUTANT_JOBS ?= 4
+MUTANT_OPTIONS ?= --write docs/internals/mutants.md
 mutants: $(VENV)/.dev  # every planted bug of the catalogue, and what found it (an hour on 4 cores): build/mutants.md
-	RAFTKV_CAMPAIGNS=full $(BIN)/raftkv-chaos mutants --budget 5000 --seconds 85 --jobs $(MUTANT_JOBS) --write docs/internals/mutants.md
+	RAFTKV_CAMPAIGNS=full $(BIN)/raftkv-chaos mutants --budget 5000 --seconds 300 --jobs $(MUTANT_JOBS) $(MUTANT_OPTIONS)
 
 chaos-sim: $(VENV)/.dev  # the other half in virtual time: a seed takes a core about two seconds
 	$(BIN)/raftkv-chaos sim --workload all --seeds $(SEED)..$$(( $(SEED) + $(CHAOS_TIME) / 4 * $(SIM_JOBS) )) --jobs $(SIM_JOBS)

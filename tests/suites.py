@@ -7,6 +7,7 @@ to `make test-all`, or to `-m exhaustive`. `sampled(3)` does that to the cases o
 import gc
 import os
 import platform
+import zlib
 from collections import Counter
 from importlib.util import find_spec
 from pathlib import Path
@@ -65,7 +66,15 @@ def suite_of(markers):
     return next((suite for suite in SUITES if suite in markers), "quick")
 
 
+def shard(text):
+    number, count = map(int, text.split("/"))
+    if not 1 <= number <= count:
+        raise ValueError(text)
+    return number, count
+
+
 def pytest_addoption(parser):
+    parser.addoption("--shard", type=shard, default="1/1", metavar="K/N", help="Run only the K-th of N shares of the cases.")
     parser.addoption("--suite", choices=SUITES, action="append", help="Run only the tests of this suite. Can be repeated.")
     parser.addoption("--no-skips", action="store_true", help="Fail a skipped test, unless the machine cannot run it.")
 
@@ -117,6 +126,9 @@ def pytest_pycollect_makemodule(module_path, parent):
 
 
 def is_selected(item):
+    number, count = item.config.getoption("shard")
+    if zlib.crc32(item.nodeid.encode()) % count != number - 1:
+        return False
     markers = {marker.name for marker in item.iter_markers()}
     if "exhaustive" in markers and not (FULL or item.config.getoption("markexpr")):
         return False
