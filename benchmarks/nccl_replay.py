@@ -6,6 +6,7 @@ The endpoint runs in this process. It uses only what every release has, so PYTHO
 import asyncio
 import json
 import math
+import os
 import sys
 import uuid
 from collections.abc import AsyncIterator, Sequence
@@ -133,7 +134,7 @@ class Node:
     async def all_gather(self, world_size: int) -> Cost:
         """Returns the cost of one exchange of symmetric memory, in which the ranks of the other nodes have set their keys."""
         keys = [b"/default_pg/0//CUDASymmetricMemory/0/%d" % rank for rank in range(world_size)]
-        values = [key.ljust(HANDLE_BYTES) for key in keys]
+        values = [os.urandom(HANDLE_BYTES) for _ in keys]
         others = [self._space.write(Change.SET, *pair) for pair in list(zip(keys, values, strict=True))[RANKS_PER_NODE:]]
         await self._space.result(others[-1])
         wait, get = (protocol.encode(Request(query, tuple(keys))) for query in (Query.WAIT, Query.MULTI_GET))

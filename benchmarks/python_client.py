@@ -4,6 +4,7 @@ Prints an empty line when it is connected, starts when its input ends, and print
 """
 
 import json
+import os
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -11,7 +12,7 @@ from time import perf_counter
 
 from raftkv.client import BlockingClient
 
-VALUE = b"x" * 256
+VALUE_BYTES = 256
 Operations = dict[str, Callable[[], object]]
 
 
@@ -19,7 +20,7 @@ Operations = dict[str, Callable[[], object]]
 def _raftkv(endpoints: str) -> Iterator[Operations]:
     with BlockingClient(endpoints) as client:
         lock = client.lock("/lock")
-        yield {"put": lambda: client.put("/key", VALUE), "lock": lambda: _pass_on(lock)}
+        yield {"put": lambda: client.put("/key", os.urandom(VALUE_BYTES)), "lock": lambda: _pass_on(lock)}
 
 
 @contextmanager
@@ -30,7 +31,7 @@ def _kazoo(endpoints: str) -> Iterator[Operations]:
     client.start()
     client.ensure_path("/key")
     lock = client.Lock("/lock")
-    yield {"put": lambda: client.set("/key", VALUE), "lock": lambda: _pass_on(lock)}
+    yield {"put": lambda: client.set("/key", os.urandom(VALUE_BYTES)), "lock": lambda: _pass_on(lock)}
     client.stop()
 
 

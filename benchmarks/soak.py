@@ -8,6 +8,7 @@ growth per hour is the slope of a line through the second half of the samples.
 import argparse
 import asyncio
 import json
+import os
 import random
 import statistics
 import sys
@@ -25,7 +26,7 @@ from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 
 CLOCK = SystemClock()
-KEYS, VALUE = 5_000, b"v" * 256
+KEYS, VALUE_BYTES = 5_000, 256
 NODE_OPTIONS = {"auto-compaction-mode": "revision", "auto-compaction-retention": "20000"}
 MAX_GROWTH_MIB_PER_HOUR = 16.0
 HOUR_S = 3600.0
@@ -80,7 +81,7 @@ class SoakLoad:
 
     async def _put_or_get(self, client: Client) -> None:
         if self._rng.random() < 0.5:
-            await client.put(self._key(), VALUE)
+            await client.put(self._key(), os.urandom(VALUE_BYTES))
         else:
             await client.get(self._key())
 
@@ -90,13 +91,13 @@ class SoakLoad:
     async def _watch(self, client: Client) -> None:
         key = self._key()
         async with client.watch(key) as watch:
-            await client.put(key, VALUE)
+            await client.put(key, os.urandom(VALUE_BYTES))
             await watch.next()
 
     async def _lease(self, client: Client) -> None:
         """Half of the leases are left to expire."""
         granted = await client.lease_grant(5)
-        await client.put(f"soak-lease/{granted.ID}", VALUE, lease=granted.ID)
+        await client.put(f"soak-lease/{granted.ID}", os.urandom(VALUE_BYTES), lease=granted.ID)
         if self._rng.random() < 0.5:
             await client.lease_revoke(granted.ID)
 

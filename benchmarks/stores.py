@@ -47,13 +47,13 @@ Serve = Callable[[str, int], AbstractContextManager[list[int]]]
 
 
 def _set(store: Any, client: int, step: int) -> None:
-    store.set(f"{client}/{step}", "x" * 64)
+    store.set(f"{client}/{step}", os.urandom(64))
     store.check([f"{client}/{step}"])
 
 
 def _get(store: Any, client: int, step: int) -> None:
     if not step:
-        store.set(f"{client}/0", "x" * 64)
+        store.set(f"{client}/0", os.urandom(64))
     store.get(f"{client}/0")
 
 
@@ -135,7 +135,7 @@ def _exchange_addresses(ports: Sequence[int], own: Sequence[int], ranks: int, st
     """Makes gloo's requests for these ranks of one group, without its connections between the ranks."""
 
     def exchange(store: Any, rank: int) -> None:
-        store.set(f"{ADDRESSES}{rank}", str(rank).ljust(address_bytes(ranks)))
+        store.set(f"{ADDRESSES}{rank}", b"%-16d" % rank + os.urandom(address_bytes(ranks) - 16))
         for other in range(ranks):
             store.wait([f"{ADDRESSES}{other}"])
             if int(store.get(f"{ADDRESSES}{other}")[:16]) != other:

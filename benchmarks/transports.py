@@ -5,6 +5,7 @@ With --write, the table goes into docs/reference/benchmarks.md.
 
 import argparse
 import asyncio
+import os
 import time
 from functools import partial
 from pathlib import Path
@@ -24,7 +25,7 @@ TRANSPORTS: tuple[Transport, ...] = ("builtin", "grpcio")
 def blocking(endpoints: list[str], transport: Transport) -> float:
     """Returns the CPU seconds of all reads."""
     with BlockingClient(endpoints, transport=transport) as client:
-        client.put("key", bytes(256))
+        client.put("key", os.urandom(256))
         began = time.process_time()
         for _ in range(READS):
             client.get("key")
@@ -40,7 +41,7 @@ def concurrent(endpoints: list[str], transport: Transport, *, tasks: int) -> flo
 
     async def measure() -> float:
         async with Client(endpoints, transport=transport) as client:
-            await client.put("key", bytes(256))
+            await client.put("key", os.urandom(256))
             began = time.process_time()
             await asyncio.gather(*(read(client) for _ in range(tasks)))
             return time.process_time() - began

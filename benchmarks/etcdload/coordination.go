@@ -42,10 +42,9 @@ func watch(cs []*clientv3.Client, rec *recorder) {
 		}(i)
 	}
 	ready.Wait()
-	pad := strings.Repeat("x", *valSize)
 	start, n := time.Now(), 0
 	for time.Since(start) < *dur {
-		if _, err := cs[0].Put(ctx, fmt.Sprintf("watch/%d", n%100), fmt.Sprintf("%-20d%s", time.Now().UnixNano(), pad)); err != nil {
+		if _, err := cs[0].Put(ctx, fmt.Sprintf("watch/%d", n%100), fmt.Sprintf("%-20d%s", time.Now().UnixNano(), randomValue())); err != nil {
 			rec.fail(err)
 		}
 		n++

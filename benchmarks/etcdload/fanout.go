@@ -71,7 +71,7 @@ func watchers(ctx context.Context, cs []*clientv3.Client, rec *recorder, told fu
 }
 
 func stamped(n int) (string, string) {
-	return fmt.Sprintf("watch/%d", n%100), fmt.Sprintf("%-20d%s", time.Now().UnixNano(), strings.Repeat("x", *valSize))
+	return fmt.Sprintf("watch/%d", n%100), fmt.Sprintf("%-20d%s", time.Now().UnixNano(), randomValue())
 }
 
 func stamp(value []byte) time.Time {

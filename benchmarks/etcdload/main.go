@@ -75,6 +75,7 @@ func exitOn(err error) {
 
 func main() {
 	flag.Parse()
+	fillPool()
 	rec := &recorder{}
 	switch *op {
 	case "load":
@@ -96,7 +97,7 @@ func main() {
 	case "gap":
 		gap(dial(), rec)
 	default:
-		step, known := steps(strings.Repeat("x", *valSize))[*op]
+		step, known := steps()[*op]
 		if !known {
 			fmt.Fprintln(os.Stderr, "unknown -op", *op)
 			os.Exit(2)

@@ -16,9 +16,9 @@ const requestTimeout = 10 * time.Second
 type step func(ctx context.Context, c *clientv3.Client, r *rand.Rand) error
 
 // steps has the workloads that repeat a single request.
-func steps(val string) map[string]step {
+func steps() map[string]step {
 	put := func(ctx context.Context, c *clientv3.Client, r *rand.Rand) error {
-		_, err := c.Put(ctx, key(r), val)
+		_, err := c.Put(ctx, key(r), randomValue())
 		return err
 	}
 	get := func(ctx context.Context, c *clientv3.Client, r *rand.Rand) error {
@@ -35,7 +35,7 @@ func steps(val string) map[string]step {
 		"txn": func(ctx context.Context, c *clientv3.Client, r *rand.Rand) error {
 			k := key(r)
 			_, err := c.Txn(ctx).If(clientv3.Compare(clientv3.Version(k), ">", -1)).
-				Then(clientv3.OpPut(k, val)).Else(clientv3.OpGet(k)).Commit()
+				Then(clientv3.OpPut(k, randomValue())).Else(clientv3.OpGet(k)).Commit()
 			return err
 		},
 		"mixed": func(ctx context.Context, c *clientv3.Client, r *rand.Rand) error {
@@ -116,21 +116,8 @@ func once(c *clientv3.Client, r *rand.Rand, rec *recorder, since time.Time, do s
 	}
 }
 
-// text returns the characters of a value that compresses to half its size at best, as values in use do. Zeros would shrink to nothing in a
-// store that compresses.
-func text(length int) string {
-	r := rand.New(rand.NewSource(1))
-	digits := make([]byte, length)
-	for i := range digits {
-		digits[i] = "0123456789abcdef"[r.Intn(16)]
-	}
-	return string(digits)
-}
-
 // load writes each key once, in transactions of -batch puts, regardless of -dur.
 func load(cs []*clientv3.Client, rec *recorder) {
-	const different = 4096 // values before the first is repeated: more than a store compresses together
-	texts := text(*valSize * different)
 	var next int64
 	start := time.Now()
 	everyClient(cs, func(i int, c *clientv3.Client, r *rand.Rand) {
@@ -141,8 +128,7 @@ func load(cs []*clientv3.Client, rec *recorder) {
 			}
 			var puts []clientv3.Op
 			for n := first; n < first+*batch && n < *keys; n++ {
-				at := n % different * *valSize
-				puts = append(puts, clientv3.OpPut(keyNumber(n), texts[at:at+*valSize]))
+				puts = append(puts, clientv3.OpPut(keyNumber(n), randomValue()))
 			}
 			once(c, r, rec, time.Now(), func(ctx context.Context, c *clientv3.Client, r *rand.Rand) error {
 				_, err := c.Txn(ctx).Then(puts...).Commit()

@@ -47,7 +47,7 @@ func storm(cs []*clientv3.Client, rec *recorder) {
 		}
 		over <- time.Since(first)
 	}()
-	put := steps(fmt.Sprintf("%0*d", *valSize, 0))["put"]
+	put := steps()["put"]
 	elapsed := openLoop(cs, rec, put)
 	rec.report(elapsed, map[string]interface{}{
 		"leases": granted, "all_gone_after_s": (<-over).Seconds(), "left": left(cs[0]), "offered": *offered,
