@@ -12,6 +12,7 @@ from typing import Any
 
 import click
 
+from raftkv_cli.collector import restore_unless_short
 from raftkv_cli.options.global_options import GlobalOption, global_options, output_format
 from raftkv_cli.options.parameter_types import is_unicode
 
@@ -155,6 +156,7 @@ class LazyGroup(Group):
         if args[0] not in self.table and not args[0].startswith("-"):
             close = get_close_matches(args[0].lower(), self.list_commands(ctx), n=1)
             raise click.UsageError(f"no such command {args[0]!r}" + (f", did you mean {close[0]!r}?" if close else ""), ctx)
+        restore_unless_short(args[0])
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

@@ -17,6 +17,8 @@ from errno import EIO
 from importlib import import_module
 from types import FrameType
 
+from raftkv_cli.collector import postpone_collections
+
 KILLED_BY = 128
 """Shells report a program that was terminated by a signal with this exit code plus the signal's number."""
 INTERRUPTED = 130
@@ -28,6 +30,7 @@ def main() -> None:
     _exit_immediately_on_ctrl_c()
     exit_on_signals_as_process_1()
     _open_closed_streams()
+    postpone_collections()
     started_as_etcd = os.path.basename(sys.argv[0]) == "etcd"  # noqa: PTH119 - pathlib loads slowly
     code = run(["serve"] * started_as_etcd + sys.argv[1:])
     _exit_immediately_on_ctrl_c()  # an event loop resets the handler to Python's default when it closes
