@@ -43,6 +43,7 @@ markdown_extensions:
   - pymdownx.superfences
   - pymdownx.highlight: {pygments_lang_class: true}
 extra_css: [site.css]
+extra_javascript: [search.js]
 validation:
   links: {not_found: warn, anchors: warn, unrecognized_links: warn}
   omitted_files: warn
