@@ -78,8 +78,8 @@ def damage(cluster, number):
     return cluster.is_corrupted(number)
 
 
-async def operate(cluster, action):
-    cluster.operate(action, 0)
+async def operate(cluster, action, number=0):
+    cluster.operate(action, number)
     await asyncio.gather(*cluster._tasks)
 
 
@@ -123,11 +123,11 @@ def test_a_removal_that_only_stopped_nodes_know_limits_the_damage():
     async def scenario(cluster, leader, followers):
         removed, other = followers
         removed.instance.time.pause()
-        await begin_removal(cluster, removed)
-        await asyncio.sleep(1)
+        await operate(cluster, "remove", removed.number)
         for machine in (leader, other):
             cluster.end(machine.number, power=False)
         assert [len(voters) for voters in cluster.memberships()] == [3]
+        assert not cluster.has_pending_change()
         assert not damage(cluster, other.number)
 
     simulate(scenario)
