@@ -37,6 +37,13 @@ with BlockingClient() as client:
     job.announce(7, "/saves/7")
     client.put(job.place.job, str(client.job().latest().step))
 """
+WITH_CHILD = f"""{WITH_STEPS}
+import subprocess, sys
+subprocess.run([sys.executable, "-c", {WITH_STEPS.replace("saves", "probes").replace("trained", "probed")!r}], check=True)
+if not os.path.exists("failed"):
+    os.mkdir("failed")
+    sys.exit(1)
+"""
 HANGS = """
 import signal, torch.distributed as dist
 dist.init_process_group("gloo")
@@ -309,13 +316,49 @@ def test_own_client_of_a_script_keeps_its_cluster_and_only_its_job_is_on_the_mem
 
 
 @exhaustive
+@pytest.mark.timeout(600)
 def test_launch_by_a_worker_keeps_its_own_cluster(unchanged, endpoints):
     Path(unchanged.folder, "steps.py").write_text(WITH_STEPS)
     job = unchanged.folder.name
     inner = f"{shlex.join(TORCHRUN)} --rdzv-backend raftkv --rdzv-endpoint {endpoints} --rdzv-id {job} steps.py"
-    assert outcome([unchanged.start("--standalone", 0, f"job={job}", inner, STEPS="2")]) == "0/1 exit 0"
+    assert unchanged.start("--standalone", 0, f"job={job}", inner, STEPS="2").process.wait(500) == 0
     with BlockingClient(endpoints) as client:
         assert client.rendezvous(job).latest().step == 2
+
+
+@exhaustive
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("program", ["steps.py", "-m raftkv.preloaded steps.py", "--no-python ./train"])
+def test_worker_resumes_but_a_program_that_it_starts_is_outside_the_job(unchanged, program):
+    Path(unchanged.folder, "steps.py").write_text(WITH_CHILD)
+    adopt = "restarts=1" + ",preload=torch" * ("preloaded" in program)
+    node = unchanged.start("--standalone", 0, adopt, f"exec {TORCHRUN[0]} steps.py", program=program, STEPS="2")
+    assert node.process.wait(500) == 0
+    assert [len(node.said(each)) for each in (r"trained \d", r"probed \d", "no worker of the adopted job")] == [2, 4, 2]
+
+
+@exhaustive
+@pytest.mark.parametrize(("adopt", "wait_s"), [("shutdown_timeout=5s", 20), ("restarts=1", 10)])
+def test_worker_gets_no_signal_while_it_writes_a_file(unchanged, adopt, wait_s):
+    save = "(exec 3>last.pt; note saving; until [ -e end ]; do head -c 70000 /dev/zero >&3; sleep 0.2; done); note saved"
+    work = f"once || exit 0; if [ $RANK = 0 ]; then {save}; await never; else await fail; exit 1; fi"
+    both = saver, other = unchanged.running(STATIC, adopt, work)
+    saver.until_ran(2)
+    unchanged.touch("fail") if "restarts" in adopt else other.process.terminate()
+    saver.until_said("finished writing .*last.pt")
+    assert not saver.ended_within(wait_s)
+    unchanged.touch("end")
+    rest = "0/2 exit 0; 1/2 1/2 exit 0" if "restarts" in adopt else "exit 1; 1/2 exit 1"
+    assert outcome(both) == f"0/2 saving saved {rest}"
+
+
+@exhaustive
+@pytest.mark.parametrize("mode", [">", ">>"])
+def test_open_log_does_not_keep_the_workers_of_a_failed_job(unchanged, mode):
+    both = unchanged.running(STATIC, "shutdown_timeout=5s", f"exec 3{mode}log$RANK; while sleep 0.1; do echo step >&3; done")
+    both[1].process.terminate()
+    assert outcome(both) == "0/2 exit 1; 1/2 exit 1"
+    assert bool(both[0].said("finished writing")) == (mode == ">")
 
 
 @exhaustive

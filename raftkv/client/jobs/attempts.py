@@ -88,6 +88,16 @@ def process_age_s(process: Path) -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME) - ticks / os.sysconf("SC_CLK_TCK")
 
 
+def parent_process(process: Path) -> Path:
+    """Both are folders in /proc. Raises OSError."""
+    return Path(f"/proc/{int(_fields(process)[_PARENT])}")
+
+
+def process_identity(process: Path) -> str:
+    """With its start time, because other machines and later processes use the same id. Raises OSError."""
+    return f"{process.resolve().name}/{int(_fields(process)[_START_TIME])}"
+
+
 def _fields(process: Path) -> list[bytes]:
     return (process / "stat").read_bytes().rpartition(b")")[2].split()
 
@@ -105,7 +115,7 @@ def _age_s(variable: str) -> float:
     with suppress(OSError):
         while True:
             age_s = process_age_s(process)
-            process = Path(f"/proc/{int(_fields(process)[_PARENT])}")
+            process = parent_process(process)
             if setting not in (process / "environ").read_bytes().split(b"\0"):
                 break
     return age_s

@@ -5,5 +5,6 @@ handshake.py       the agents agree, at the command's port, that all adopt the l
 master.py          the member on the master, and how the other agents detect the master's end
 handler.py         what differs from `--rdzv-backend raftkv` while the job runs
 stops.py           stops the workers without harming their save
+open_files.py      whether they are writing a file
 exit_barrier.py    the success of a job whose member is down
 """

@@ -14,6 +14,7 @@ import os
 import shlex
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
+from pathlib import Path
 from typing import Any, NoReturn
 
 from torch.distributed import TCPStore
@@ -30,8 +31,9 @@ from raftkv._torch_version import ADOPT
 from raftkv.client import Client, Round
 from raftkv.client.environment import Access
 from raftkv.client.jobs.agent import NodeAgent
+from raftkv.client.jobs.attempts import process_identity
 from raftkv.client.jobs.participant import DEFAULT_TTL_S, Participant, channel_of
-from raftkv.client.jobs.worker import JOB_NAMING, adopted_environment
+from raftkv.client.jobs.worker import ADOPTING_AGENT, JOB_NAMING, adopted_environment
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.client.transport.endpoint import parse_endpoint
 from raftkv.embed.settings import SECRET
@@ -129,6 +131,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         if handshake.is_master:
             self._resources.callback(lambda: run_on_loop(self._wait_for_other_agents()))
         os.environ.pop(ADOPT, None)
+        os.environ[ADOPTING_AGENT] = process_identity(Path("/proc/self"))
         os.environ[JOB_NAMING] = "given" if launch.options.text("job") else "generated"
         log_line(_announcement(launch, adoption))
         if launch.ignored:
@@ -179,8 +182,13 @@ class AdoptedRendezvous(RaftkvRendezvous):
 
         def stop_undisturbed(*args: Any, **options: Any) -> None:
             if self._hooks is not None and not self._membership.joined().value.node.cut_off:  # those workers must not save
-                has_left = self._master_has_ended or self._has_node_left()
-                stop_workers(agent._pcontext, self._diagnosis.running, self._hooks._shutdown_timeout_s, has_node_left=has_left)
+                stop_workers(
+                    agent._pcontext,
+                    self._diagnosis.running,
+                    self._hooks._shutdown_timeout_s,
+                    has_node_left=self._master_has_ended or self._has_node_left(),
+                    restarts=self._launch.restarts > 0 and not self._master_has_ended and not self.is_closed(),
+                )
             stop(*args, **options)
 
         agent._stop_workers = stop_undisturbed

@@ -1,9 +1,12 @@
-"""Stops workers whose round has ended elsewhere, without harming a save that a signal has started.
+"""Stops workers whose round has ended elsewhere, without harming their save.
 
 A scheduler's signal may reach another node first. Without adoption, the workers of this node would get only that signal, once, and
 the shutdown timeout after it. Many scripts take a second signal for an order to exit at once.
+
+A worker without a handler may be overwriting its only checkpoint, so no signal is sent while it writes a file.
 """
 
+import math
 import os
 import signal
 import time
@@ -13,18 +16,29 @@ from typing import Any
 
 from torch.distributed.elastic.multiprocessing.api import SignalException
 
+from raftkv.job_account import printable
 from raftkv.log_line import log_line
+from raftkv.torch._adopt.open_files import OpenFiles
 from raftkv.torch._launch.agent import CLOCK, SHUTDOWN_TIMEOUT_S, STOPPING_POLL_S, signals_deferred
 
-SIGNAL_SKEW_S = 3.0
-"""After a node has left, the signal that has ended it may be on its way here."""
+BEFORE_RESTART_S, BEFORE_END_S = 3.0, 10.0
+"""For a signal that is on its way here, and for workers that notice the failure themselves to begin a save."""
+WRITE_PAUSE_S = 3.0
+"""Between two files of a save. Before a restart, also within a file: an open log adds this time to each restart."""
+MAX_RESTART_DELAY_S = 300.0
+"""Half of the default join_timeout, for which the other nodes wait."""
+FILES_POLL_S = 0.25
 Running = Callable[[], Mapping[int, int]]
 """Returns the ids of the processes that have not ended, by local rank."""
 
 
-def stop_workers(workers: Any, running: Running, shutdown_timeout_s: float, *, has_node_left: bool) -> None:
+def stop_workers(workers: Any, running: Running, shutdown_timeout_s: float, *, has_node_left: bool, restarts: bool) -> None:
     """`workers`: torch's PContext. Raises SignalException if the agent gets a signal meanwhile."""
-    if has_node_left and not _wait(running, SIGNAL_SKEW_S):
+    if restarts:
+        _wait_for_files(running, BEFORE_RESTART_S, WRITE_PAUSE_S, MAX_RESTART_DELAY_S)
+    else:
+        _wait_for_files(running, BEFORE_END_S if has_node_left else 0, shutdown_timeout_s, math.inf)
+    if has_node_left and running():
         log_line(f"the job has ended or lost a node: the workers get SIGTERM, and have {shutdown_timeout_s:g} s to exit")
     send = os.killpg if hasattr(workers, "subprocess_handlers") else os.kill  # as torch does
     has_sent = False
@@ -44,9 +58,23 @@ def stop_workers(workers: Any, running: Running, shutdown_timeout_s: float, *, h
     workers.close(signal.SIGKILL)
 
 
-def _wait(running: Running, timeout_s: float) -> bool:
-    """Returns whether they have exited."""
+def _wait_for_files(running: Running, min_s: float, idle_s: float, max_s: float) -> None:
+    """Returns when the workers have exited, or write no file any more."""
+    files, began, has_logged = OpenFiles(idle_s), CLOCK.now(), False
+    deadline = began + min_s
+    while running():
+        now = CLOCK.now()
+        if name := files.active(running().values(), now):
+            deadline = max(deadline, min(now + WRITE_PAUSE_S, began + max_s))
+            if not has_logged:
+                log_line(f"the workers are stopped when they have finished writing {printable(name)}")
+                has_logged = True
+        if now >= deadline:
+            return
+        _wait(running, FILES_POLL_S)
+
+
+def _wait(running: Running, timeout_s: float) -> None:
     deadline = CLOCK.now() + timeout_s
     while running() and CLOCK.now() < deadline:
         time.sleep(STOPPING_POLL_S)
-    return not running()

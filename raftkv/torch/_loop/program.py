@@ -10,13 +10,14 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from raftkv.client import BlockingClient, Put, Version
-from raftkv.client.jobs.attempts import slurm_attempt
+from raftkv.client.jobs.attempts import parent_process, process_identity, slurm_attempt
 from raftkv.client.jobs.calls import change
 from raftkv.client.jobs.config import PREFIX
-from raftkv.client.jobs.worker import JOB, TOKEN, Place, adopted_member, place_from
+from raftkv.client.jobs.worker import ADOPTING_AGENT, JOB, TOKEN, Place, adopted_member, place_from
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.errors import RaftKVError
 from raftkv.log_line import log_line
@@ -35,7 +36,21 @@ EXIT_WAIT_S = 30.0
 
 def in_job() -> bool:
     """Whether an agent of raftkv has started this process."""
-    return JOB in os.environ and TOKEN in os.environ
+    return JOB in os.environ and TOKEN in os.environ and (adopted_member() is None or _is_adopted_worker(os.getpid()))
+
+
+@cache
+def _is_adopted_worker(pid: int) -> bool:
+    """Programs that a worker starts or submits inherit its variables. They must not resume its checkpoints, or wait for its member."""
+    agent = os.environ.get(ADOPTING_AGENT)
+    with suppress(OSError):
+        parent = parent_process(Path("/proc/self"))
+        if b"raftkv.preloaded.server_main" in (parent / "cmdline").read_bytes().split(b"\0"):
+            parent = parent_process(parent)
+        if process_identity(parent) == agent:
+            return True
+    log(f"process {pid} is no worker of the adopted job, so it runs as without RAFTKV_ADOPT. In a wrapper, start it with exec")
+    return False
 
 
 def connect() -> BlockingClient:

@@ -1,0 +1,61 @@
+"""Detects from /proc that workers are writing a file, which a signal would truncate. It never accesses the file, which could block."""
+
+import os
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from raftkv.client.jobs.attempts import parent_process
+from raftkv.preloaded.server import worker_behind
+
+PROGRESS_BYTES = 64 << 10
+"""More than a log grows within `idle_s`."""
+NO_FILES = re.compile(r"[^/]|/(dev|proc|sys)/(?!shm/)|.* \(deleted\)$")
+
+
+class OpenFiles:
+    """A file counts until it has made no progress for `idle_s`. Output streams and files in append mode do not count."""
+
+    def __init__(self, idle_s: float) -> None:
+        self._idle_s = idle_s
+        self._progress: dict[str, tuple[int, float]] = {}
+        """Position and time, by name."""
+
+    def active(self, workers: Iterable[int], now: float) -> str:
+        """The name of a file that these processes or their descendants are writing; empty if there is none."""
+        inherited = dict(_written_by(Path("/proc/self")))
+        files = {each for process in _with_descendants(workers) for each in _written_by(process) if each[0] not in inherited}
+        positions = dict(sorted(files))  # the highest of each file
+        for name, position in positions.items():
+            if name not in self._progress or abs(position - self._progress[name][0]) >= PROGRESS_BYTES:
+                self._progress[name] = position, now
+        return next((name for name in positions if now - self._progress[name][1] < self._idle_s), "")
+
+
+def _with_descendants(workers: Iterable[int]) -> Iterator[Path]:
+    children: dict[Path, list[Path]] = {}
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            children.setdefault(parent_process(process), []).append(process)
+    pending = [Path(f"/proc/{worker_behind(pid)}") for pid in workers]
+    while pending:
+        yield (process := pending.pop())
+        pending += children.pop(process, ())
+
+
+def _written_by(process: Path) -> Iterator[tuple[str, int]]:
+    """Name and position of each file."""
+    names = {}
+    with suppress(OSError):
+        for link in (process / "fd").iterdir():
+            with suppress(OSError):
+                names[link] = str(link.readlink())
+    streams = {name for link, name in names.items() if link.name in {"1", "2"}}
+    for link, name in names.items():
+        if name not in streams and not NO_FILES.match(name):
+            with suppress(OSError):
+                info = dict(re.findall(r"(\w+):\s*(\d+)", (process / "fdinfo" / link.name).read_text()))
+                flags = int(info.get("flags", "0"), 8)
+                if flags & os.O_ACCMODE and not flags & os.O_APPEND:
+                    yield name, int(info.get("pos", "0"))
