@@ -205,7 +205,9 @@ class RaftkvCallback(Callback):
         folders = [each.dirpath for each in trainer.checkpoint_callbacks if getattr(each, "dirpath", None)]
         folder, named = _training_folder(trainer, folders), self._named is not None
         trained = trainer, trainer.lightning_module
-        saved = self._run.resume(folder, trained=trained, patterns=_PATTERNS, other_folders=folders, named=named)
+        saved = self._run.resume(
+            folder, trained=trained, patterns=_PATTERNS, other_folders=folders, named=named, find_named=lambda: self._named
+        )
         if saved is not None:
             self._named, self._data.resumed = saved.location, saved.progress
         elif named and any(each.location == absolute(self._named) for each in self._run.saves.abandoned):

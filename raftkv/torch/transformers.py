@@ -143,7 +143,13 @@ class RaftkvCallback(TrainerCallback):
         trainer, run, self._changes = self._trainer, self._run, changes
         limit = trainer.args.max_steps if trainer.args.max_steps > 0 else trainer.args.num_train_epochs
         folder = private.output_folder(trainer, trial)
-        self._resumed = run.resume(folder, trained=[trainer], limit=limit, patterns=_PATTERNS, named=bool(named))
+
+        def find_named() -> object:
+            return Path(folder).is_dir() and get_last_checkpoint(folder) if named is True else named
+
+        self._resumed = run.resume(
+            folder, trained=[trainer], limit=limit, patterns=_PATTERNS, named=bool(named), find_named=find_named
+        )
         self._folder = run.training.folder
         if self._resumed is not None:
             named = self._resumed.location
