@@ -13,8 +13,13 @@ from raftkv_jepsen.checkers import CheckRequest
 from raftkv_jepsen.errors import HistoryError, ModelError
 from raftkv_jepsen.history import Operation
 from raftkv_jepsen.linearizability import check_linearizable
+from raftkv_jepsen.linearizability.check import OWN_RULES
+from raftkv_jepsen.models import CasRegister, SetModel
 from raftkv_jepsen.models.model import Action, Model, State, failing_operation
 from raftkv_jepsen.verdict import Verdict
+
+RULES = ("initial", "action", "step")
+SHORTCUTS = ("reads", "needs", "overwrites", "goals", "leads_to", "demands")
 
 
 def load_model(name: str) -> Model:
@@ -46,6 +51,7 @@ def check_custom(model: Model, request: CheckRequest) -> Verdict:
         _reject_ok_and_state(model, history.operations)
         guarded = copy(model)
         vars(guarded)["step"] = partial(_checked_step, model)
+        vars(guarded).update(_without_inherited_shortcuts(model))
         verdict = check_linearizable(history.operations, guarded, request.budget, request.executor)
         has_response = any(each.end is not None and model.action(each) is not None for each in history.operations)
     except Exception as error:
@@ -57,6 +63,25 @@ def check_custom(model: Model, request: CheckRequest) -> Verdict:
     if not has_response:
         raise ModelError(f"model {name} has nothing to check in this history: no operation has both a response and an action")
     return verdict
+
+
+def _without_inherited_shortcuts(model: Model) -> dict[str, object]:
+    """Returns the attributes to replace in a subclass of a built-in model, whose shortcuts assume the built-in rules."""
+    classes = [each for each in type(model).__mro__ if not each.__module__.startswith("raftkv_jepsen.")]
+    own = {name for each in (model, *classes) for name in vars(each)}
+    if own.isdisjoint(RULES):
+        return {}
+    defaults: dict[str, object] = {OWN_RULES: True}
+    if "step" in own or not isinstance(model, CasRegister):  # a register's depend only on `step`
+        inherited = [name for name in SHORTCUTS if getattr(type(model), name) is not getattr(Model, name)]
+        defaults |= {"finite": False} | {name: partial(getattr(Model, name), model) for name in inherited}
+    if isinstance(model, SetModel):
+        defaults["partitionable"] = _never
+    return {name: value for name, value in defaults.items() if name not in own}
+
+
+def _never(_operations: object) -> bool:
+    return False
 
 
 def _reject_ok_and_state(model: Model, operations: list[Operation]) -> None:

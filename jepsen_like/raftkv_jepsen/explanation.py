@@ -5,6 +5,7 @@ Both are computed after the search, so a check without a report does not pay for
 
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -47,7 +48,7 @@ def steps(verdict: Verdict, model: Model | None) -> list[Step]:
     after = _format(states[-1], texts) if states else ""
     if verdict.impossible is not None:
         result = "impossible"
-        if model is not None and states and model.step(states[-1], model.action(verdict.impossible)):
+        if model is not None and states and _next_states(model, states[-1], verdict.impossible):
             result = "contradicts other responses"  # the search has looked ahead (rule 5 in search.py)
         around = _first_difference(_format(states[-2], texts), after) if len(states) > 1 else 0
         found.append(Step(len(verdict.prefix) + 1, verdict.impossible, _excerpt(after, around), result))
@@ -77,8 +78,14 @@ def _states(model: Model, prefix: Sequence[Operation]) -> list[State]:
         path[done:] = [state]
         if done == len(prefix):
             return path
-        waiting += [(done + 1, each) for each in model.step(state, model.action(prefix[done]))]
+        waiting += [(done + 1, each) for each in _next_states(model, state, prefix[done])]
     return []  # the model is not a pure function
+
+
+def _next_states(model: Model, state: State, operation: Operation) -> Sequence[State]:
+    with suppress(Exception):  # a user's model, in a state that the verdict does not depend on
+        return model.step(state, model.action(operation))
+    return ()
 
 
 def _format(state: State, texts: dict[int, str]) -> str:

@@ -1,48 +1,78 @@
-"""A subclass of `Register` with its own `step` gets the verdict of a search, and needs none if its rules are the same."""
+"""`check_history` checks a subclass of a built-in model by its own rules, without the shortcuts that it inherits."""
 
 import random
+from itertools import permutations
 
-from raftkv_jepsen import simulated_history
-from raftkv_jepsen.generator import Limit, Mix, Reads, Writes
-from raftkv_jepsen.history import Operation
-from raftkv_jepsen.linearizability.budget import Budget
-from raftkv_jepsen.linearizability.check import check_linearizable
-from raftkv_jepsen.linearizability.preparation import prepare
-from raftkv_jepsen.linearizability.search import Search
-from raftkv_jepsen.models import Register
+import pytest
+
+from raftkv_jepsen.history import Event, pair
+from raftkv_jepsen.linearizability import check_linearizable
+from raftkv_jepsen.models import Model, Register, SetModel
+from raftkv_jepsen.testing import check_history, write_report
 
 
-class Patched(Register):
-    """`exceptions` maps (state, action) to the next states."""
+class Growing(Register):
+    def step(self, state, action):
+        return [] if action[0] == "write" and action[1] < (state or 0) else super().step(state, action)
 
-    def __init__(self, exceptions):
-        self.exceptions = exceptions
+
+class Versioned(Register):
+    def initial(self):
+        return 0, None
 
     def step(self, state, action):
-        return self.exceptions.get((state, action), list(super().step(state, action)))
+        return [(state[0] + 1, action[1])] if action[0] == "write" else [state] * (state[1] == action[1])
 
 
-def test_the_same_rules_find_a_violation_among_many_clients_within_a_small_budget():
-    calls = Limit(200, Mix(((1, Reads()), (1, Writes()))))
-    valid = simulated_history.SimulatedHistory(calls, simulated_history.register, 20, 0, 0.05).run()
-    operations = [*valid, Operation(0, "read", None, "wrong", 10**6, 10**6 + 1)]
-    verdict = check_linearizable(operations, Patched({}), Budget(max_steps=10_000))
-    assert verdict.validity == "violation"
-    assert verdict == check_linearizable(operations, Register())
+def history_of(calls, processes):
+    """Each process appears twice: for its call and for its response."""
+    return pair(
+        Event("ok" if each in processes[:place] else "invoke", each, *calls[each]) for place, each in enumerate(processes)
+    )
 
 
-def test_a_single_different_step_gives_the_verdict_of_the_search():
-    rng, values, permitted = random.Random(0), [None, 0, 1, 2], 0
-    for _ in range(600):
-        places, operations = rng.sample(range(10), 10), []
-        for number in range(5):
-            call, end = sorted(places[2 * number : 2 * number + 2])
-            content = ("write", number, None) if number < 3 else ("read", None, rng.choice(values))
-            operations.append(Operation(number, *content, call, end if rng.random() < 0.8 else None))
-        state = rng.choice(values)
-        model = Patched({(state, Register().action(rng.choice(operations))): [state]})
-        expected = Search(prepare(operations, model), model, Budget()).run().validity
-        if check_linearizable(operations, Register()).validity == "violation":
-            assert check_linearizable(operations, model).validity == expected
-            permitted += expected == "ok"
-    assert permitted > 10
+def explains(model, order):
+    states = [model.initial()]
+    for place, operation in enumerate(order):
+        if any(later.end < operation.call for later in order[place:]):
+            return False
+        states = [after for state in states for after in model.step(state, model.action(operation))]
+    return bool(states)
+
+
+@pytest.mark.parametrize("model", [Growing(), Versioned()], ids=["growing", "versioned"])
+def test_verdict_is_that_of_trying_every_order(model):
+    rng = random.Random(0)
+    for _ in range(100):
+        calls = [("write", 1), ("write", 2), ("write", 3), ("read", rng.choice([None, 1, 2, 3]))]
+        history = history_of(calls, rng.sample([0, 1, 2, 3] * 2, 8))
+        is_valid = any(explains(model, order) for order in permutations(history.operations))
+        assert (check_history(history, model).validity == "ok") == is_valid
+
+
+def test_check_linearizable_keeps_its_shortcut_for_a_subclass():
+    history = history_of([("write", 2), ("write", 1)], [0, 1, 0, 1])
+    assert check_linearizable(history.operations, Growing()).validity == "ok"
+
+
+def test_set_with_its_own_rules_is_not_divided_by_element():
+    class AtMostOne(SetModel):
+        def step(self, state, action):
+            return [each for each in super().step(state, action) if len(each) <= 1]
+
+    assert check_history(history_of([("add", 1), ("add", 2)], [0, 0, 1, 1]), AtMostOne()).validity == "violation"
+
+
+def test_report_survives_a_model_that_raises_in_a_state_which_the_search_has_not_tried(tmp_path):
+    class Lossy(Model):
+        def initial(self):
+            return ()
+
+        def action(self, operation):
+            return operation.f
+
+        def step(self, state, action):
+            return [(1,), ()] if action == "put" else [()] * state[0]
+
+    write_report(check_history(history_of([("put", 1), ("take", 1)], [0, 0, 1, 1]), Lossy()), tmp_path / "report.html")
+    assert "state before: [1]" in (tmp_path / "report.html").read_text()

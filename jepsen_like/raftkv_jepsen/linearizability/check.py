@@ -12,7 +12,6 @@ searches anew, so that a process holds the configurations of only one part.
 from bisect import bisect_left
 from collections.abc import Hashable, Iterator, Sequence
 from concurrent.futures import Executor
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cache
 
@@ -23,7 +22,7 @@ from raftkv_jepsen.linearizability.budget import Budget
 from raftkv_jepsen.linearizability.preparation import prepare
 from raftkv_jepsen.linearizability.search import Search, SearchResult
 from raftkv_jepsen.models.model import WHOLE, Model, note_operation
-from raftkv_jepsen.models.register import CasRegister, Register
+from raftkv_jepsen.models.register import CasRegister
 from raftkv_jepsen.models.set import SetModel
 from raftkv_jepsen.verdict import Finding, Validity, Verdict, worst
 
@@ -33,6 +32,8 @@ OPERATIONS_PER_TASK = 2_000
 """Small parts are sent to another process together."""
 FIRST_STEPS_PER_OPERATION = 32
 """The limit of the first round. Most linearizable parts need less."""
+OWN_RULES = "_has_own_rules"
+"""An attribute of a register whose verdict cannot come from comparing intervals, which never calls the model."""
 GROWTH = 4
 """Of the limit from one round to the next."""
 
@@ -94,50 +95,9 @@ def partition(operations: Sequence[Operation], model: Model) -> list[Part]:
 
 def check_part(part: Part, model: Model, budget: Budget) -> SearchResult:
     """Checks one part."""
-    if isinstance(model, CasRegister) and unique_writes.applies(part.operations) and _intervals_decide(part.operations, model):
+    if isinstance(model, CasRegister) and not hasattr(model, OWN_RULES) and unique_writes.applies(part.operations):
         return _by_intervals(part, model)
     return Search(prepare(part.operations, model), model, budget).run()
-
-
-def _intervals_decide(operations: list[Operation], model: CasRegister) -> bool:
-    """Comparing intervals never calls the model, so a subclass must have the register's rules, or accept the register's order."""
-    if type(model) in {CasRegister, Register}:
-        return True
-    with suppress(Exception):  # if the search meets the error too, it names the operation
-        if model.__class__.step is CasRegister.step and _has_register_actions(model, operations):
-            return True
-        if unique_writes.linearizable(operations):
-            return _accepts(model, unique_writes.linearization(operations))
-        return _has_register_actions(model, operations) and _has_register_steps(model, operations)
-    return False
-
-
-def _has_register_actions(model: Model, operations: list[Operation]) -> bool:
-    """Also compares the initial state."""
-    plain = CasRegister()
-    return model.initial() is None and all(model.action(each) == plain.action(each) for each in operations)
-
-
-def _has_register_steps(model: Model, operations: list[Operation]) -> bool:
-    """Compares each step that a search could try. Their number is linear in the concurrency; the search is exponential in it."""
-    if model.__class__.demands is not CasRegister.demands:
-        return False
-    plain = CasRegister()
-    for operation, values in unique_writes.possible_values(operations):
-        action = plain.action(operation)
-        for value in values:
-            if tuple(model.step(value, action)) != plain.step(value, action):
-                return False
-    return True
-
-
-def _accepts(model: Model, order: list[Operation]) -> bool:
-    """Follows only the first result of each step, so False proves nothing."""
-    states = [model.initial()]
-    for action in map(model.action, order):
-        if states and action is not None:
-            states = list(model.step(states[0], action))
-    return bool(states)
 
 
 def _by_intervals(part: Part, model: Model) -> SearchResult:

@@ -7,8 +7,7 @@ point of this *backward zone*. An order exists if and only if no read ends befor
 overlap, and no backward zone is within a forward zone.
 """
 
-import heapq
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
@@ -70,33 +69,6 @@ def linearization(operations: Sequence[Operation]) -> list[Operation]:
     reads = sorted((each for each in operations if each.f == "read" and each.end is not None), key=lambda each: each.call)
     by_value = {None: BEFORE_ALL} | {each.argument: begins[each.call] for each in writes}
     return sorted([*writes, *reads], key=lambda each: by_value[each.argument if each.f == "write" else each.outcome])
-
-
-def possible_values(operations: Sequence[Operation]) -> Iterator[tuple[Operation, list[Any]]]:
-    """Yields each operation with all values that the register may hold just before it, in any order that respects real time.
-
-    As in the search (`CasRegister.demands`), an open write counts only until the last read of its value.
-    """
-    spans = sorted(((each.end, each) for each in operations if each.end is not None), key=lambda span: span[0])
-    last_read = {each.outcome: end for end, each in spans if each.f == "read"}
-    open_writes = (each for each in operations if each.end is None and each.f == "write")
-    spans += [(last_read[each.argument], each) for each in open_writes if last_read.get(each.argument, BEFORE_ALL) >= each.call]
-    spans.sort(key=lambda span: span[1].call)
-    write_ends: dict[Any, int] = {None: BEFORE_ALL}  # of the values that may not be overwritten yet
-    pending: list[tuple[int, int, Operation, list[Any]]] = []
-    for number, (end, operation) in enumerate(spans):
-        while pending and pending[0][0] < operation.call:
-            _, _, ended, values = heapq.heappop(pending)
-            yield ended, values
-            if ended.f == "write" and ended.end is not None:
-                write_ends = {value: place for value, place in write_ends.items() if place >= ended.call}
-        earlier = list(write_ends)
-        if operation.f == "write":
-            write_ends[operation.argument] = end
-            for _, _, _, values in pending:
-                values.append(operation.argument)
-        heapq.heappush(pending, (end, number, operation, earlier))
-    yield from ((operation, values) for _, _, operation, values in pending)
 
 
 def _clusters(operations: Sequence[Operation], until: int) -> list[ValueCluster] | None:
