@@ -78,7 +78,7 @@ def _states(model: Model, prefix: Sequence[Operation]) -> list[State]:
         path[done:] = [state]
         if done == len(prefix):
             return path
-        waiting += [(done + 1, each) for each in _next_states(model, state, prefix[done])]
+        waiting += [(done + 1, each) for each in _next_states(model, state, prefix[done])][::-1]  # in the search's order
     return []  # the model is not a pure function
 
 

@@ -1,4 +1,4 @@
-"""`check_history` checks a subclass of a built-in model by its own rules, without the shortcuts that it inherits."""
+"""Custom models that inherit from a built-in one, or whose steps have several results."""
 
 import random
 from itertools import permutations
@@ -76,3 +76,22 @@ def test_report_survives_a_model_that_raises_in_a_state_which_the_search_has_not
 
     write_report(check_history(history_of([("put", 1), ("take", 1)], [0, 0, 1, 1]), Lossy()), tmp_path / "report.html")
     assert "state before: [1]" in (tmp_path / "report.html").read_text()
+
+
+def test_report_tries_the_results_of_a_step_in_the_order_of_the_search(tmp_path):
+    tried = []
+
+    class Lossy(Model):
+        def initial(self):
+            return ()
+
+        def action(self, operation):
+            return operation.f, operation.argument
+
+        def step(self, state, action):
+            tried.append(state)
+            return [(*state, action[1]), state] if action[0] == "put" else [state] * (len(state) == 12)
+
+    history = history_of([*(("put", each) for each in range(12)), ("count", 12)], sorted([*range(13)] * 2))
+    write_report(check_history(history, Lossy()), tmp_path / "report.html")
+    assert len(tried) < 100
