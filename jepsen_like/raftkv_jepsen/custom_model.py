@@ -72,16 +72,12 @@ def _without_inherited_shortcuts(model: Model) -> dict[str, object]:
     if own.isdisjoint(RULES):
         return {}
     defaults: dict[str, object] = {OWN_RULES: True}
-    if "step" in own or not isinstance(model, CasRegister):  # a register's depend only on `step`
+    if own & {"action", "step"} or not isinstance(model, CasRegister):  # a register's hold for any initial value
         inherited = [name for name in SHORTCUTS if getattr(type(model), name) is not getattr(Model, name)]
         defaults |= {"finite": False} | {name: partial(getattr(Model, name), model) for name in inherited}
     if isinstance(model, SetModel):
-        defaults["partitionable"] = _never
+        defaults["part"] = partial(Model.part, model)
     return {name: value for name, value in defaults.items() if name not in own}
-
-
-def _never(_operations: object) -> bool:
-    return False
 
 
 def _reject_ok_and_state(model: Model, operations: list[Operation]) -> None:

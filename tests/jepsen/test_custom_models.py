@@ -63,6 +63,17 @@ def test_set_with_its_own_rules_is_not_divided_by_element():
     assert check_history(history_of([("add", 1), ("add", 2)], [0, 0, 1, 1]), AtMostOne()).validity == "violation"
 
 
+def test_set_with_its_own_action_keeps_its_own_parts():
+    class OfEachProcess(SetModel):
+        def action(self, operation):
+            return ("add", 1) if operation.f == "add" else ("contains", 1, False)
+
+        def part(self, operation):
+            return operation.process
+
+    assert check_history(history_of([("add", 1), ("lacks", 1)], [0, 0, 1, 1]), OfEachProcess()).validity == "ok"
+
+
 def test_report_survives_a_model_that_raises_in_a_state_which_the_search_has_not_tried(tmp_path):
     class Lossy(Model):
         def initial(self):
