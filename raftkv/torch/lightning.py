@@ -27,6 +27,7 @@ from raftkv.torch._adapters.lightning_epoch_end import ResumedEpochEnd
 from raftkv.torch._adapters.lightning_saves import STOP_PREFIX, CheckpointHooks, LightningSurvivor, Recorder
 from raftkv.torch._adapters.lightning_state import FrozenLayers, TrainerState
 from raftkv.torch._loop.generators import States, get_states, set_states
+from raftkv.torch._loop.named_checkpoint import is_outdated
 from raftkv.torch._loop.patching import is_older, replaced, unattached
 from raftkv.torch._loop.program import absolute, in_job
 from raftkv.torch._loop.shared_folder import reporting_free_space
@@ -214,7 +215,7 @@ class RaftkvCallback(Callback):
             self._named = None
         elif named:
             saved = manifest_of(self._named)
-            self._data.resumed = Progress() if saved is None else saved.progress
+            self._data.resumed = Progress() if saved is None or is_outdated(saved) else saved.progress
 
     def _restore(self, restore: Any, _named: Any = None, *args: Any, **options: Any) -> None:
         self._choose()

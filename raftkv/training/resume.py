@@ -158,6 +158,12 @@ def choose(training: Training, record: Record, is_of_this_run: Callable[[World],
     return choice
 
 
+def saved_by(jobs: Sequence[str], training: Training) -> list[Manifest]:
+    """All manifests of these jobs in the training's folders, whether or not their checkpoints are usable."""
+    nearby, _ = _read_all([training.folder, *training.other_folders], "")
+    return [each for each in nearby if each.job in jobs]
+
+
 def _under_one_path(checkpoints: list[Manifest], folder: str) -> list[Manifest]:
     """The record may reach the training's folder by another path, and a limit on their number would count each twice."""
     by_real_path: dict[tuple[str, str], Manifest] = {}

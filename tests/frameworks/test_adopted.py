@@ -44,7 +44,9 @@ attach(trainer).fit(Model(), torch.utils.data.DataLoader(data), ckpt_path="last"
 
 @pytest.mark.exhaustive
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("program", [TRAINER, LIGHTNING], ids=["Trainer", "Lightning"])
+@pytest.mark.parametrize(
+    "program", [TRAINER, LIGHTNING, LIGHTNING.replace("k=-1", "k=1")], ids=["Trainer", "Lightning", "Lightning with rotation"]
+)
 def test_named_job_continues_after_a_launch_without_adoption_and_then_from_its_own_saves(tmp_path, program):
     (tmp_path / "train.py").write_text(COMMON + program)
     with Nodes(tmp_path) as nodes:

@@ -328,13 +328,35 @@ def test_launch_by_a_worker_keeps_its_own_cluster(unchanged, endpoints):
 
 @exhaustive
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("program", ["steps.py", "-m raftkv.preloaded steps.py", "--no-python ./train"])
+@pytest.mark.parametrize("program", ["steps.py", "-m raftkv.preloaded steps.py"])
 def test_worker_resumes_but_a_program_that_it_starts_is_outside_the_job(unchanged, program):
     Path(unchanged.folder, "steps.py").write_text(WITH_CHILD)
     adopt = "restarts=1" + ",preload=torch" * ("preloaded" in program)
-    node = unchanged.start("--standalone", 0, adopt, f"exec {TORCHRUN[0]} steps.py", program=program, STEPS="2")
+    node = unchanged.start("--standalone", 0, adopt, program=program, STEPS="2")
     assert node.process.wait(500) == 0
     assert [len(node.said(each)) for each in (r"trained \d", r"probed \d", "no worker of the adopted job")] == [2, 4, 2]
+
+
+@exhaustive
+@pytest.mark.timeout(600)
+def test_all_ranks_behind_a_wrapper_are_outside_the_job(unchanged):
+    Path(unchanged.folder, "steps.py").write_text(WITH_STEPS)
+    work = f"exec $([ $RANK = 0 ] && echo timeout 500) {TORCHRUN[0]} steps.py"
+    node = unchanged.start("--standalone --nproc-per-node 2", 0, work=work, STEPS="2")
+    assert node.process.wait(500) == 0
+    assert len(node.said(r"trained \d")) == 4
+    assert not (unchanged.folder / "saves").exists()
+
+
+@exhaustive
+def test_blocked_write_delays_a_restart_but_not_beyond_the_join_timeout(unchanged):
+    save = "mkfifo slow.pt; exec 3<>slow.pt; note saving; dd if=/dev/zero of=slow.pt bs=1M count=1"
+    work = f"once || exit 0; if [ $RANK = 0 ]; then {save}; else await fail; exit 1; fi"
+    both = unchanged.running(STATIC, "restarts=1,shutdown_timeout=1s,join_timeout=50s", work)
+    both[0].until_ran(2)
+    unchanged.touch("fail")
+    assert not both[0].ended_within(20)
+    assert outcome(both) == "0/2 saving 0/2 exit 0; 1/2 1/2 exit 0"
 
 
 @exhaustive
@@ -353,12 +375,12 @@ def test_worker_gets_no_signal_while_it_writes_a_file(unchanged, adopt, wait_s):
 
 
 @exhaustive
-@pytest.mark.parametrize("mode", [">", ">>"])
+@pytest.mark.parametrize("mode", [">notes", ">>notes", ">notes.log"])
 def test_open_log_does_not_keep_the_workers_of_a_failed_job(unchanged, mode):
-    both = unchanged.running(STATIC, "shutdown_timeout=5s", f"exec 3{mode}log$RANK; while sleep 0.1; do echo step >&3; done")
+    both = unchanged.running(STATIC, "shutdown_timeout=5s", f"exec 3{mode}; while sleep 0.1; do echo step >&3; done")
     both[1].process.terminate()
     assert outcome(both) == "0/2 exit 1; 1/2 exit 1"
-    assert bool(both[0].said("finished writing")) == (mode == ">")
+    assert bool(both[0].said("finished writing")) == (mode == ">notes")
 
 
 @exhaustive

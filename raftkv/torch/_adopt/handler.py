@@ -131,7 +131,6 @@ class AdoptedRendezvous(RaftkvRendezvous):
         if handshake.is_master:
             self._resources.callback(lambda: run_on_loop(self._wait_for_other_agents()))
         os.environ.pop(ADOPT, None)
-        os.environ[ADOPTING_AGENT] = process_identity(Path("/proc/self"))
         os.environ[JOB_NAMING] = "given" if launch.options.text("job") else "generated"
         log_line(_announcement(launch, adoption))
         if launch.ignored:
@@ -147,6 +146,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         if self._hooks is None and (agent := calling_agent()) is not None:
             self._set_restarts(agent)
             self._protect_stops(agent)
+            os.environ[ADOPTING_AGENT] = process_identity(Path("/proc/self")) if _starts_python(agent) else ""
         joined = super().next_rendezvous()
         if self._has_started:
             log_line("restarting the workers: the script runs from its top, and must load its own checkpoint")
@@ -182,12 +182,13 @@ class AdoptedRendezvous(RaftkvRendezvous):
 
         def stop_undisturbed(*args: Any, **options: Any) -> None:
             if self._hooks is not None and not self._membership.joined().value.node.cut_off:  # those workers must not save
+                restarts = self._launch.restarts and not self._master_has_ended and not self.is_closed()
                 stop_workers(
                     agent._pcontext,
                     self._diagnosis.running,
                     self._hooks._shutdown_timeout_s,
                     has_node_left=self._master_has_ended or self._has_node_left(),
-                    restarts=self._launch.restarts > 0 and not self._master_has_ended and not self.is_closed(),
+                    join_timeout_s=self._options["join_timeout"] if restarts else None,
                 )
             stop(*args, **options)
 
@@ -336,6 +337,12 @@ async def _fail_job(client: Client, participant: Participant, reason: str) -> No
         async with asyncio.timeout(REACH_S):
             await client.rendezvous(participant.job).close(reason, outcome=pb.FAILED)
             await participant.until(lambda status: status.phase == pb.CLOSED)
+
+
+def _starts_python(agent: Any) -> bool:
+    """A wrapper may start a profiler on only some ranks, which would then disagree on whether they are workers."""
+    entrypoint = agent.get_worker_group().spec.entrypoint
+    return not isinstance(entrypoint, str) or Path(entrypoint).name.startswith("python")
 
 
 def _announcement(launch: Launch, adoption: Adoption) -> str:

@@ -12,10 +12,12 @@ from raftkv.preloaded.server import worker_behind
 PROGRESS_BYTES = 64 << 10
 """More than a log grows within `idle_s`."""
 NO_FILES = re.compile(r"[^/]|/(dev|proc|sys)/(?!shm/)|.* \(deleted\)$")
+LOGS = re.compile(r"\.(log|txt|out|err|csv|tsv|jsonl|wandb|lock)$|tfevents[^/]*$")
+"""They stay open, and would delay each restart."""
 
 
 class OpenFiles:
-    """A file counts until it has made no progress for `idle_s`. Output streams and files in append mode do not count."""
+    """A file counts until it has made no progress for `idle_s`. Output streams, logs and files in append mode do not count."""
 
     def __init__(self, idle_s: float) -> None:
         self._idle_s = idle_s
@@ -25,10 +27,12 @@ class OpenFiles:
     def active(self, workers: Iterable[int], now: float) -> str:
         """The name of a file that these processes or their descendants are writing; empty if there is none."""
         inherited = dict(_written_by(Path("/proc/self")))
-        files = {each for process in _with_descendants(workers) for each in _written_by(process) if each[0] not in inherited}
+        processes = list(_with_descendants(workers))
+        files = {each for process in processes for each in _written_by(process) if each[0] not in inherited}
         positions = dict(sorted(files))  # the highest of each file
+        busy = {name for process in processes for name in _in_system_calls(process)} if files else set()
         for name, position in positions.items():
-            if name not in self._progress or abs(position - self._progress[name][0]) >= PROGRESS_BYTES:
+            if name in busy or name not in self._progress or abs(position - self._progress[name][0]) >= PROGRESS_BYTES:
                 self._progress[name] = position, now
         return next((name for name in positions if now - self._progress[name][1] < self._idle_s), "")
 
@@ -44,6 +48,15 @@ def _with_descendants(workers: Iterable[int]) -> Iterator[Path]:
         pending += children.pop(process, ())
 
 
+def _in_system_calls(process: Path) -> Iterator[str]:
+    """The files on which threads are blocked. A position moves only when `write` returns, and one call may write gigabytes."""
+    with suppress(OSError):
+        for thread in (process / "task").iterdir():
+            with suppress(OSError, IndexError):
+                descriptor = int((thread / "syscall").read_text().split()[1], 16)
+                yield str((process / "fd" / str(descriptor)).readlink())
+
+
 def _written_by(process: Path) -> Iterator[tuple[str, int]]:
     """Name and position of each file."""
     names = {}
@@ -53,7 +66,7 @@ def _written_by(process: Path) -> Iterator[tuple[str, int]]:
                 names[link] = str(link.readlink())
     streams = {name for link, name in names.items() if link.name in {"1", "2"}}
     for link, name in names.items():
-        if name not in streams and not NO_FILES.match(name):
+        if name not in streams and not NO_FILES.match(name) and not LOGS.search(name):
             with suppress(OSError):
                 info = dict(re.findall(r"(\w+):\s*(\d+)", (process / "fdinfo" / link.name).read_text()))
                 flags = int(info.get("flags", "0"), 8)

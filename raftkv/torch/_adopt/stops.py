@@ -6,7 +6,6 @@ the shutdown timeout after it. Many scripts take a second signal for an order to
 A worker without a handler may be overwriting its only checkpoint, so no signal is sent while it writes a file.
 """
 
-import math
 import os
 import signal
 import time
@@ -24,20 +23,25 @@ from raftkv.torch._launch.agent import CLOCK, SHUTDOWN_TIMEOUT_S, STOPPING_POLL_
 BEFORE_RESTART_S, BEFORE_END_S = 3.0, 10.0
 """For a signal that is on its way here, and for workers that notice the failure themselves to begin a save."""
 WRITE_PAUSE_S = 3.0
-"""Between two files of a save. Before a restart, also within a file: an open log adds this time to each restart."""
-MAX_RESTART_DELAY_S = 300.0
-"""Half of the default join_timeout, for which the other nodes wait."""
+"""Between two files of a save."""
+MAX_WRITE_S = 600.0
+"""NCCL's timeout, after which torch would have ended the save."""
 FILES_POLL_S = 0.25
 Running = Callable[[], Mapping[int, int]]
 """Returns the ids of the processes that have not ended, by local rank."""
 
 
-def stop_workers(workers: Any, running: Running, shutdown_timeout_s: float, *, has_node_left: bool, restarts: bool) -> None:
-    """`workers`: torch's PContext. Raises SignalException if the agent gets a signal meanwhile."""
-    if restarts:
-        _wait_for_files(running, BEFORE_RESTART_S, WRITE_PAUSE_S, MAX_RESTART_DELAY_S)
+def stop_workers(
+    workers: Any, running: Running, shutdown_timeout_s: float, *, has_node_left: bool, join_timeout_s: float | None
+) -> None:
+    """`workers`: torch's PContext. Raises SignalException if the agent gets a signal meanwhile.
+
+    `join_timeout_s`: for which the other nodes wait for this one; None: no restart follows.
+    """
+    if join_timeout_s is not None:
+        _wait_for_files(running, BEFORE_RESTART_S, shutdown_timeout_s, min(join_timeout_s / 2, MAX_WRITE_S))
     else:
-        _wait_for_files(running, BEFORE_END_S if has_node_left else 0, shutdown_timeout_s, math.inf)
+        _wait_for_files(running, BEFORE_END_S if has_node_left else 0, shutdown_timeout_s, MAX_WRITE_S)
     if has_node_left and running():
         log_line(f"the job has ended or lost a node: the workers get SIGTERM, and have {shutdown_timeout_s:g} s to exit")
     send = os.killpg if hasattr(workers, "subprocess_handlers") else os.kill  # as torch does

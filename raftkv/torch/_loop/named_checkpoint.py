@@ -3,36 +3,60 @@
 import json
 import pickletools
 import zipfile
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import dropwhile, islice
 from pathlib import Path
 
-from raftkv.torch._loop.program import absolute
-from raftkv.training import manifest, storage
+from raftkv.client.jobs.worker import adopted_member
+from raftkv.torch._loop.agreement import from_first_worker
+from raftkv.torch._loop.program import absolute, log
+from raftkv.torch._loop.records import job_to_continue
+from raftkv.training import storage
 from raftkv.training.manifest import Manifest
-from raftkv.training.resume import Training
+from raftkv.training.resume import Choice, Training, saved_by
 
 MAX_OPCODES = 100
 """`global_step` is the second entry of Lightning's checkpoints."""
 
 
-def is_ahead(named: str, chosen: Manifest, training: Training) -> bool:
-    """Whether the checkpoint that a program names is in the training's folders, of a later step, and saved outside the job."""
-    named = absolute(named)
-    if any(_resolved(named).startswith(f"{_resolved(each)}/") for each in (training.folder, *training.other_folders)):
-        with suppress(OSError, ValueError, KeyError, StopIteration, zipfile.BadZipFile):
-            step = _step_of(named)
-            saved = manifest.read(_resolved(named))
-            is_own = saved is not None and saved.job in {training.job, chosen.job} and saved.step == step
-            return step > chosen.step and not is_own
-    return False
+def choice_if_ahead(find_named: Callable[[], object], training: Training, resume_from: str | None) -> Choice | None:
+    """Returns a choice without checkpoints if the program names one in the training's folders that is later than all of the job's.
+
+    In an adopted launch, this is a collective call.
+    """
+
+    def decide() -> Choice | None:
+        if not (found := find_named()):
+            return None
+        named = _resolved(absolute(str(found)))
+        if not any(named.startswith(f"{_resolved(each)}/") for each in (training.folder, *training.other_folders)):
+            return None
+        own = saved_by([training.job, job_to_continue(resume_from) or training.job], training)
+        if not own or (_step_of(named) or 0) <= max(each.step for each in own):
+            return None
+        log(f"resuming from {named}, which was saved outside the job, after its latest checkpoint")
+        return Choice(serial=max(each.serial for each in own))
+
+    return None if adopted_member() is None else from_first_worker(decide)
+
+
+def is_outdated(saved: Manifest) -> bool:
+    """In an adopted launch: whether another launch has overwritten the checkpoint, as Lightning does with last.ckpt."""
+    return adopted_member() is not None and _step_of(saved.location) not in {None, saved.step}
 
 
 def _resolved(location: str) -> str:
     return location if storage.is_url(location) else str(Path(location).resolve())
 
 
-def _step_of(location: str) -> int:
+def _step_of(location: str) -> int | None:
+    with suppress(OSError, ValueError, KeyError, StopIteration, zipfile.BadZipFile):
+        return _read_step(location)
+    return None
+
+
+def _read_step(location: str) -> int:
     """Of a checkpoint of the Trainer or of Lightning. Loads no tensor, and runs no code of the pickle."""
     if storage.exists(state := f"{location}/trainer_state.json"):
         with storage.open_file(state) as file:

@@ -19,7 +19,6 @@ from torch.optim import Optimizer
 
 from raftkv.client import BlockingClient
 from raftkv.client.jobs.attempts import AgentStart
-from raftkv.client.jobs.worker import adopted_member
 from raftkv.errors import ConfigError, UnequalBatchesError
 from raftkv.log_line import log_line
 from raftkv.torch._loop.agreement import (
@@ -31,7 +30,7 @@ from raftkv.torch._loop.agreement import (
     world_rank,
 )
 from raftkv.torch._loop.growth import Growth
-from raftkv.torch._loop.named_checkpoint import is_ahead
+from raftkv.torch._loop.named_checkpoint import choice_if_ahead
 from raftkv.torch._loop.program import EXIT_WAIT_S, absolute, log, this_program
 from raftkv.torch._loop.records import await_files, find_checkpoint, job_to_continue, read_record, record_checkpoint
 from raftkv.torch._loop.relaunch import Relaunch, this_launch
@@ -126,7 +125,7 @@ class TrainingRun:
             patterns: As for `find_checkpoint`.
             other_folders: Where the program also saves checkpoints.
             named: Whether the program names a checkpoint, which counts if there is no other.
-            find_named: Returns its path, if it exists. In an adopted launch, it also counts if it `is_ahead`.
+            find_named: Returns its path, if it exists, for `choice_if_ahead`.
         """
         prepare_votes()
         self.trained, self.limit = [weakref.ref(each) for each in trained], limit
@@ -149,10 +148,7 @@ class TrainingRun:
             )
             begun[folder] += 1
             self._lift_limit()
-            choice, self.saves.shares_folder = find_checkpoint(
-                self.training, self._record_of, resume_from=self._resume_from, patterns=patterns
-            )
-            self._prefer_named(choice, find_named)
+            choice, self.saves.shares_folder = self._choose(patterns, find_named)
         self.saves.begin(choice)
         if choice.usable or not named:
             log_choice(choice, self.training.job)
@@ -167,14 +163,10 @@ class TrainingRun:
         self.sizes.set_trained(self.growth.trained_sizes)
         return saved
 
-    def _prefer_named(self, choice: Choice, find_named: Callable[[], object]) -> None:
-        """A collective call."""
-        if not choice.usable or adopted_member() is None:
-            return
-        chosen = choice.usable[0]
-        if from_first_worker(lambda: bool(named := find_named()) and is_ahead(str(named), chosen, self.training)):
-            log(f"the program names a checkpoint after step {chosen.step}, which was saved outside the job: resuming from it")
-            choice.usable = []
+    def _choose(self, patterns: Sequence[str], find_named: Callable[[], object]) -> tuple[Choice, bool]:
+        if (choice := choice_if_ahead(find_named, self.training, self._resume_from)) is not None:
+            return choice, False
+        return find_checkpoint(self.training, self._record_of, resume_from=self._resume_from, patterns=patterns)
 
     def _continues(self, last: "TrainingRun", folder: str) -> bool:
         """Whether the program calls its last training again: after an error or a `break`, or with a higher limit."""
