@@ -349,10 +349,18 @@ def test_all_ranks_behind_a_wrapper_are_outside_the_job(unchanged):
 
 
 @exhaustive
+def test_launch_runs_as_before_if_only_one_node_has_a_wrapper(unchanged):
+    unchanged.touch("empty.py")
+    both = [unchanged.start(STATIC, 0), unchanged.start(STATIC, 1, program="empty.py")]
+    assert outcome(both) == "0/2 exit 0; exit 0"
+    assert all(each.said("declined.*--no-python") for each in both)
+
+
+@exhaustive
 def test_blocked_write_delays_a_restart_but_not_beyond_the_join_timeout(unchanged):
     save = "mkfifo slow.pt; exec 3<>slow.pt; note saving; dd if=/dev/zero of=slow.pt bs=1M count=1"
     work = f"once || exit 0; if [ $RANK = 0 ]; then {save}; else await fail; exit 1; fi"
-    both = unchanged.running(STATIC, "restarts=1,shutdown_timeout=1s,join_timeout=50s", work)
+    both = unchanged.running(STATIC, "restarts=1,shutdown_timeout=1s,join_timeout=80s", work)
     both[0].until_ran(2)
     unchanged.touch("fail")
     assert not both[0].ended_within(20)

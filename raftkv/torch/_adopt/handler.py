@@ -51,7 +51,7 @@ from raftkv.torch._adopt.stops import stop_workers
 from raftkv.torch._launch.agent import State
 from raftkv.torch._launch.exits import Exits, Outcome
 from raftkv.torch._launch.handler import RaftkvRendezvous
-from raftkv.torch._launch.launcher import calling_agent, calling_config, without_traceback
+from raftkv.torch._launch.launcher import calling_agent, calling_config, starts_python, without_traceback
 from raftkv.torch._launch.ranks import ExchangeStore
 from raftkv.torch._libraries import TORCH
 from raftkv.torch.store import Store
@@ -131,6 +131,8 @@ class AdoptedRendezvous(RaftkvRendezvous):
         if handshake.is_master:
             self._resources.callback(lambda: run_on_loop(self._wait_for_other_agents()))
         os.environ.pop(ADOPT, None)
+        # A wrapper may start a profiler on only some ranks, which would then disagree on whether they are workers.
+        os.environ[ADOPTING_AGENT] = process_identity(Path("/proc/self")) if starts_python() else ""
         os.environ[JOB_NAMING] = "given" if launch.options.text("job") else "generated"
         log_line(_announcement(launch, adoption))
         if launch.ignored:
@@ -146,7 +148,6 @@ class AdoptedRendezvous(RaftkvRendezvous):
         if self._hooks is None and (agent := calling_agent()) is not None:
             self._set_restarts(agent)
             self._protect_stops(agent)
-            os.environ[ADOPTING_AGENT] = process_identity(Path("/proc/self")) if _starts_python(agent) else ""
         joined = super().next_rendezvous()
         if self._has_started:
             log_line("restarting the workers: the script runs from its top, and must load its own checkpoint")
@@ -337,12 +338,6 @@ async def _fail_job(client: Client, participant: Participant, reason: str) -> No
         async with asyncio.timeout(REACH_S):
             await client.rendezvous(participant.job).close(reason, outcome=pb.FAILED)
             await participant.until(lambda status: status.phase == pb.CLOSED)
-
-
-def _starts_python(agent: Any) -> bool:
-    """A wrapper may start a profiler on only some ranks, which would then disagree on whether they are workers."""
-    entrypoint = agent.get_worker_group().spec.entrypoint
-    return not isinstance(entrypoint, str) or Path(entrypoint).name.startswith("python")
 
 
 def _announcement(launch: Launch, adoption: Adoption) -> str:

@@ -34,6 +34,7 @@ from raftkv.errors import RaftKVError
 from raftkv.log_line import log_line
 from raftkv.torch._adopt.launch import Launch
 from raftkv.torch._adopt.master import REACH_S, Offer, reach_member, start_member
+from raftkv.torch._launch.launcher import starts_python
 
 POLL_S = 0.05
 STATE_S = 2.0
@@ -93,7 +94,7 @@ class Handshake:
         """As it was last read: a phase, and the offer or the reason."""
         self._awaited = f"the master at {launch.host}:{launch.port}"
         self._deadline = math.inf
-        settings = f"{launch.settings.SerializeToString(deterministic=True).hex()} {SECRET in os.environ}"
+        settings = f"{launch.settings.SerializeToString(deterministic=True).hex()} {SECRET in os.environ} {starts_python()}"
         self.own = Arrival(launch.command.local_addr or socket.getfqdn(), os.getpid(), launch.host, settings)
 
     def run(self, resources: ExitStack) -> Adoption:
@@ -141,7 +142,7 @@ class Handshake:
         self._gather(lambda: len(self._arrivals()), self.launch.max_nodes, last_call_s)
         arrivals = self._arrivals()
         if other := next((each for each in arrivals if each.settings != self.own.settings), None):
-            self._decline(f"{other.address} differs from the master in --nnodes, in a job option, or in having {SECRET}")
+            self._decline(f"{other.address} differs from the master in --nnodes, --no-python, a job option, or having {SECRET}")
         offer, access = start_member(self.launch, {each.master for each in arrivals}, resources)
         self._advance(Phase.OFFERED, json.dumps(offer))
         self._gather(lambda: self._store.add(self._reached_key, 0), min(len(arrivals), self.launch.max_nodes), 2 * REACH_S)

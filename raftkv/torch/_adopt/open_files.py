@@ -53,6 +53,8 @@ def _in_system_calls(process: Path) -> Iterator[str]:
     with suppress(OSError):
         for thread in (process / "task").iterdir():
             with suppress(OSError, IndexError):
+                if re.search("select|poll_schedule", (thread / "wchan").read_text()):
+                    continue  # its first argument is a number of descriptors
                 descriptor = int((thread / "syscall").read_text().split()[1], 16)
                 yield str((process / "fd" / str(descriptor)).readlink())
 

@@ -39,7 +39,8 @@ def stop_workers(
     `join_timeout_s`: for which the other nodes wait for this one; None: no restart follows.
     """
     if join_timeout_s is not None:
-        _wait_for_files(running, BEFORE_RESTART_S, shutdown_timeout_s, min(join_timeout_s / 2, MAX_WRITE_S))
+        max_s = min((join_timeout_s - SHUTDOWN_TIMEOUT_S) / 2, MAX_WRITE_S)
+        _wait_for_files(running, BEFORE_RESTART_S, shutdown_timeout_s, max_s)
     else:
         _wait_for_files(running, BEFORE_END_S if has_node_left else 0, shutdown_timeout_s, MAX_WRITE_S)
     if has_node_left and running():

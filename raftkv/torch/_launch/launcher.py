@@ -25,7 +25,17 @@ def calling_agent() -> SimpleElasticAgent | None:
 
 def calling_config() -> Any:
     """The LaunchConfig for which torch's `launch_agent` creates the handler; None: another program creates it."""
-    return next((frame.f_locals.get("config") for frame in _callers() if frame.f_globals.get("__name__") == LAUNCHER), None)
+    return _launch_argument("config")
+
+
+def starts_python() -> bool:
+    """Whether the workers of that launch are Python itself. Under --no-python, they may be wrappers."""
+    entrypoint = _launch_argument("entrypoint")
+    return callable(entrypoint) or Path(entrypoint or "").name.startswith("python")
+
+
+def _launch_argument(name: str) -> Any:
+    return next((frame.f_locals.get(name) for frame in _callers() if frame.f_globals.get("__name__") == LAUNCHER), None)
 
 
 def without_traceback(error: Exception) -> Exception:

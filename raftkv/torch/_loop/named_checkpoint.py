@@ -21,7 +21,7 @@ MAX_OPCODES = 100
 
 
 def choice_if_ahead(find_named: Callable[[], object], training: Training, resume_from: str | None) -> Choice | None:
-    """Returns a choice without checkpoints if the program names one in the training's folders that is later than all of the job's.
+    """Returns a choice without checkpoints if the program names one in the training's folders that is later than all of its own.
 
     In an adopted launch, this is a collective call.
     """
@@ -32,8 +32,10 @@ def choice_if_ahead(find_named: Callable[[], object], training: Training, resume
         named = _resolved(absolute(str(found)))
         if not any(named.startswith(f"{_resolved(each)}/") for each in (training.folder, *training.other_folders)):
             return None
-        own = saved_by([training.job, job_to_continue(resume_from) or training.job], training)
-        if not own or (_step_of(named) or 0) <= max(each.step for each in own):
+        of_job, step = saved_by([training.job, job_to_continue(resume_from) or training.job], training), _step_of(named) or 0
+        own = [each for each in of_job if each.training == training.name]
+        is_of_job = any(each.step == step and _resolved(each.location) == named for each in of_job)
+        if is_of_job or not own or step <= max(each.step for each in own):
             return None
         log(f"resuming from {named}, which was saved outside the job, after its latest checkpoint")
         return Choice(serial=max(each.serial for each in own))

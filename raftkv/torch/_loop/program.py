@@ -30,8 +30,6 @@ from raftkv.training.late_files import Wait
 from raftkv.training.manifest import World
 from raftkv.training.resume import Record
 
-FORK_SERVERS = (b"raftkv.preloaded.server_main", b"from multiprocessing.forkserver import")
-"""In the command lines of the processes between an agent and its workers."""
 EXIT_WAIT_S = 30.0
 """For announcements that are outstanding when the process ends. Their checkpoints are found without them."""
 
@@ -47,7 +45,7 @@ def _is_adopted_worker(pid: int) -> bool:
     agent = os.environ.get(ADOPTING_AGENT)
     with suppress(OSError):
         parent = parent_process(Path("/proc/self"))
-        if any(each in (parent / "cmdline").read_bytes() for each in FORK_SERVERS):
+        if b"raftkv.preloaded.server_main" in (parent / "cmdline").read_bytes().split(b"\0"):
             parent = parent_process(parent)
         if process_identity(parent) == agent:
             return True
