@@ -76,7 +76,8 @@ def test_tutorial_in_which_a_node_joins_hangs_and_is_excluded(endpoints, tmp_pat
         second = Agent("b", words(command.replace("node-a", "node-b"))[1:], folder=tmp_path, environment={})
         with agents(second):
             until_logged(first, joined)
-            check(show, shown)
+            # Under load, a rank may have waited for the other's imports. That note ends with the agent's next poll.
+            wait_until(lambda: matches(shown, at_terminal(show, endpoints)), first)
             subprocess.run(words(hang), cwd=tmp_path, check=True)
             until_logged(first, note)
             until_logged(second, note)

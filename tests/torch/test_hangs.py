@@ -8,6 +8,7 @@ import sys
 from contextlib import closing, suppress
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import torch
@@ -253,6 +254,16 @@ def test_another_rank_or_activity_at_the_same_line_gets_its_own_note(capfd):
         facts = pb.Wait(ranks=[rank], place="train.py:40 in main", activity=activity)
         reader._log(pb.Standing(rules=9, standstill=f"{rank} {activity}", standstill_facts=facts))
     assert re.findall("note: (.*)", capfd.readouterr().err) == ["0 SAVING", "0 FILE", "2 FILE"]
+
+
+@pytest.mark.parametrize(("groups", "reports"), [([], 1), ([{"name": "0", "sequence": 3}], 0)])
+async def test_slow_start_that_has_ended_since_the_last_poll_is_not_reported(monkeypatch, groups, reports):
+    reader, channel, still = CollectiveReader(WorkerDiagnosis("h"), dict, Options({})), AsyncMock(), Stillness(1)
+    for _ in range(60):
+        still.add({0: Track()})
+    monkeypatch.setattr(reader, "_read", lambda *_, **__: pb.Readings(workers=[{"groups": groups}]))
+    await reader._report_change(SimpleNamespace(_channel=channel), still, pb.Standing(rules=9))
+    assert channel.report.await_count == reports
 
 
 def test_profile_names_the_slow_rank_and_its_place(on):

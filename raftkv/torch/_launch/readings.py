@@ -150,6 +150,8 @@ class CollectiveReader:
     ) -> None:
         # The recorder also has groups of one rank. Polls do not count those, so they would seem to stand still.
         readings = await asyncio.to_thread(self._read, RECORDER if still.counters else STACK, final=False)
+        if not still.counters and any(each.groups for each in readings.workers):
+            return  # the workers have formed their group since the last poll
         readings.overdue = is_overdue
         for worker, reading in enumerate(readings.workers):
             reading.steady = worker in steady
