@@ -10,6 +10,7 @@ the master ends                  -                                       the oth
 # ruff: noqa: SLF001 (torch's agent has no hooks)
 
 import asyncio
+import math
 import os
 import shlex
 from collections.abc import Callable, Mapping
@@ -48,7 +49,7 @@ from raftkv.torch._adopt.handshake import POLL_S, Adoption, Declined, Handshake,
 from raftkv.torch._adopt.launch import Launch
 from raftkv.torch._adopt.master import REACH_S, master_ended
 from raftkv.torch._adopt.stops import stop_workers
-from raftkv.torch._launch.agent import State
+from raftkv.torch._launch.agent import SHUTDOWN_TIMEOUT_S, State
 from raftkv.torch._launch.exits import Exits, Outcome
 from raftkv.torch._launch.handler import RaftkvRendezvous
 from raftkv.torch._launch.launcher import calling_agent, calling_config, starts_python, without_traceback
@@ -63,6 +64,8 @@ LINGER_S = 5.0
 """Seconds for which the master's member stays up after a failure. A scheduler may wait for this agent's exit to end the other nodes."""
 LINGER_AFTER_SUCCESS_S = 300.0
 """The same after a success or during a planned stop: the timeout of torch's exit barrier."""
+MAX_DELAY_S = 600.0
+"""For workers that are writing a file when torch would stop them."""
 _ELASTIC = "torch.distributed.elastic"
 PRIVATE_NAMES = (
     f"{_ELASTIC}.rendezvous.utils:_matches_machine_hostname",
@@ -183,17 +186,39 @@ class AdoptedRendezvous(RaftkvRendezvous):
 
         def stop_undisturbed(*args: Any, **options: Any) -> None:
             if self._hooks is not None and not self._membership.joined().value.node.cut_off:  # those workers must not save
-                restarts = self._launch.restarts and not self._master_has_ended and not self.is_closed()
                 stop_workers(
                     agent._pcontext,
                     self._diagnosis.running,
                     self._hooks._shutdown_timeout_s,
+                    self._max_wait_for_files_s,
                     has_node_left=self._master_has_ended or self._has_node_left(),
-                    join_timeout_s=self._options["join_timeout"] if restarts else None,
+                    restarts=self._launch.restarts > 0 and not self._master_has_ended and not self.is_closed(),
                 )
             stop(*args, **options)
 
         agent._stop_workers = stop_undisturbed
+
+    def _max_wait_for_files_s(self) -> float:
+        """A limit leaves time to join before the other nodes give up."""
+        if not self._torch_would_stop_workers():
+            return math.inf
+        return min((float(self._options["join_timeout"]) - SHUTDOWN_TIMEOUT_S) / 2, MAX_DELAY_S)
+
+    def _torch_would_stop_workers(self) -> bool:
+        """The static backend never does so for another node. c10d does when it loses its store, or when a node joins or restarts."""
+        agent = self._membership.joined()
+        if self._launch.is_static or (world := agent.value.participant.round) is None:
+            return False
+        if self._master_has_ended:
+            return True
+        try:  # the cluster does not publish each join
+            status = agent.run(asyncio.wait_for(agent.value.client.rendezvous(self._job).status(), REACH_S))
+        except (RaftKVError, TimeoutError):
+            return False
+        if status.waiting or status.token > world.token:
+            return True
+        may_join = end_of(status).kind not in FAILURES or self._restart_count < self._launch.restarts_of_command
+        return may_join and status.ready > 0 and status.ready + status.awaited >= world.world_size
 
     def _has_node_left(self) -> bool:
         """Whether that has ended the round, or the job was closed without a failed worker, as `_fail_job` does."""

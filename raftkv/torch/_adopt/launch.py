@@ -54,6 +54,7 @@ class Launch:
             of_command |= {"join_timeout": command.get("timeout", TORCHS_TIMEOUT), "rank_order": "natural"}
         self._given = (DEFAULTS_OF_ONE_NODE if command.max_nodes == 1 else DEFAULTS) | of_command | of_variable
         self.options = options = Options(self._given, label, _ALL_OPTIONS)
+        self.restarts_of_command = max_restarts
         self.restarts: int = max_restarts if options["restarts"] is None else options["restarts"]
         self.max_nodes: int = command.max_nodes
         self.min_nodes: int = command.max_nodes if self.is_static else command.min_nodes

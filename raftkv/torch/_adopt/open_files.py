@@ -11,6 +11,8 @@ from raftkv.preloaded.server import worker_behind
 
 PROGRESS_BYTES = 64 << 10
 """More than a log grows within `idle_s`."""
+BLOCKED_S = 600.0
+"""A system call that lasts for longer counts as hung. This is NCCL's timeout."""
 NO_FILES = re.compile(r"[^/]|/(dev|proc|sys)/(?!shm/)|.* \(deleted\)$")
 LOGS = re.compile(r"\.(log|txt|out|err|csv|tsv|jsonl|wandb|lock)$|tfevents[^/]*$")
 """They stay open, and would delay each restart."""
@@ -23,6 +25,7 @@ class OpenFiles:
         self._idle_s = idle_s
         self._progress: dict[str, tuple[int, float]] = {}
         """Position and time, by name."""
+        self._active_at: dict[str, float] = {}
 
     def active(self, workers: Iterable[int], now: float) -> str:
         """The name of a file that these processes or their descendants are writing; empty if there is none."""
@@ -32,9 +35,12 @@ class OpenFiles:
         positions = dict(sorted(files))  # the highest of each file
         busy = {name for process in processes for name in _in_system_calls(process)} if files else set()
         for name, position in positions.items():
-            if name in busy or name not in self._progress or abs(position - self._progress[name][0]) >= PROGRESS_BYTES:
+            if name not in self._progress or abs(position - self._progress[name][0]) >= PROGRESS_BYTES:
                 self._progress[name] = position, now
-        return next((name for name in positions if now - self._progress[name][1] < self._idle_s), "")
+                self._active_at[name] = now
+            elif name in busy and now - self._progress[name][1] < BLOCKED_S:
+                self._active_at[name] = now
+        return next((name for name in positions if now - self._active_at[name] < self._idle_s), "")
 
 
 def _with_descendants(workers: Iterable[int]) -> Iterator[Path]:

@@ -6,6 +6,7 @@ the shutdown timeout after it. Many scripts take a second signal for an order to
 A worker without a handler may be overwriting its only checkpoint, so no signal is sent while it writes a file.
 """
 
+import math
 import os
 import signal
 import time
@@ -24,25 +25,26 @@ BEFORE_RESTART_S, BEFORE_END_S = 3.0, 10.0
 """For a signal that is on its way here, and for workers that notice the failure themselves to begin a save."""
 WRITE_PAUSE_S = 3.0
 """Between two files of a save."""
-MAX_WRITE_S = 600.0
-"""NCCL's timeout, after which torch would have ended the save."""
 FILES_POLL_S = 0.25
 Running = Callable[[], Mapping[int, int]]
 """Returns the ids of the processes that have not ended, by local rank."""
 
 
 def stop_workers(
-    workers: Any, running: Running, shutdown_timeout_s: float, *, has_node_left: bool, join_timeout_s: float | None
+    workers: Any,
+    running: Running,
+    shutdown_timeout_s: float,
+    max_wait_s: Callable[[], float],
+    *,
+    has_node_left: bool,
+    restarts: bool,
 ) -> None:
     """`workers`: torch's PContext. Raises SignalException if the agent gets a signal meanwhile.
 
-    `join_timeout_s`: for which the other nodes wait for this one; None: no restart follows.
+    `max_wait_s` returns for how long the workers may go on writing from now.
     """
-    if join_timeout_s is not None:
-        max_s = min((join_timeout_s - SHUTDOWN_TIMEOUT_S) / 2, MAX_WRITE_S)
-        _wait_for_files(running, BEFORE_RESTART_S, shutdown_timeout_s, max_s)
-    else:
-        _wait_for_files(running, BEFORE_END_S if has_node_left else 0, shutdown_timeout_s, MAX_WRITE_S)
+    min_s = BEFORE_RESTART_S if restarts else BEFORE_END_S if has_node_left else 0
+    _wait_for_files(running, min_s, shutdown_timeout_s, max_wait_s)
     if has_node_left and running():
         log_line(f"the job has ended or lost a node: the workers get SIGTERM, and have {shutdown_timeout_s:g} s to exit")
     send = os.killpg if hasattr(workers, "subprocess_handlers") else os.kill  # as torch does
@@ -63,16 +65,19 @@ def stop_workers(
     workers.close(signal.SIGKILL)
 
 
-def _wait_for_files(running: Running, min_s: float, idle_s: float, max_s: float) -> None:
+def _wait_for_files(running: Running, min_s: float, idle_s: float, max_wait_s: Callable[[], float]) -> None:
     """Returns when the workers have exited, or write no file any more."""
-    files, began, has_logged = OpenFiles(idle_s), CLOCK.now(), False
-    deadline = began + min_s
+    files, has_logged = OpenFiles(idle_s), False
+    deadline, limit = CLOCK.now() + min_s, math.inf
     while running():
         now = CLOCK.now()
         if name := files.active(running().values(), now):
-            deadline = max(deadline, min(now + WRITE_PAUSE_S, began + max_s))
+            limit = min(limit, now + max_wait_s())
+            deadline = max(deadline, min(now + WRITE_PAUSE_S, limit))
             if not has_logged:
-                log_line(f"the workers are stopped when they have finished writing {printable(name)}")
+                log_line(
+                    f"the workers are stopped when they have finished writing {printable(name)}, or when this agent gets SIGTERM"
+                )
                 has_logged = True
         if now >= deadline:
             return
