@@ -12,8 +12,6 @@ import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.embed.process import RAFTKV
-from raftkv.torch._adopt.open_files import OpenFiles
-from tests.embed.leftovers import until
 from tests.torch.adoption import C10D, STATIC, outcome
 from tests.torch.agents import TORCHRUN, descendants
 from tests.torch.recipes import write_stoppable_program
@@ -22,7 +20,6 @@ exhaustive = pytest.mark.exhaustive
 both_backends = pytest.mark.parametrize("form", [STATIC, C10D], ids=["static", "c10d"])
 SUCCESS = "0/2 exit 0; 1/2 exit 0"
 SECRET = {"RAFTKV_EMBED_SECRET": "sixteen letters!"}
-LONG_SAVE = "(exec 3>last.pt; note saving; until [ -e end ]; do head -c 70000 /dev/zero >&3; sleep 0.2; done); note saved"
 WITH_STEPS = """
 import os, torch
 from raftkv.torch import checkpoint
@@ -357,94 +354,6 @@ def test_launch_runs_as_before_if_only_one_node_has_a_wrapper(unchanged):
     both = [unchanged.start(STATIC, 0), unchanged.start(STATIC, 1, program="empty.py")]
     assert outcome(both) == "0/2 exit 0; exit 0"
     assert all(each.said("declined.*--no-python") for each in both)
-
-
-@exhaustive
-def test_blocked_write_delays_a_restart_of_c10d_but_not_beyond_the_join_timeout(unchanged):
-    save = "mkfifo slow.pt; exec 3<>slow.pt; note saving; dd if=/dev/zero of=slow.pt bs=1M count=1"
-    work = f"once || exit 0; if [ $RANK = 0 ]; then {save}; else await fail; exit 1; fi"
-    both = unchanged.running(f"{C10D} --max-restarts 1", "shutdown_timeout=1s,join_timeout=80s", work)
-    both[0].until_ran(2)
-    unchanged.touch("fail")
-    assert not both[0].ended_within(20)
-    assert outcome(both) == "0/2 saving 0/2 exit 0; 1/2 1/2 exit 0"
-
-
-@exhaustive
-@pytest.mark.parametrize(
-    ("form", "fault"),
-    [(f"{STATIC} --max-restarts 1", "worker"), (C10D, "worker"), (f"{C10D} --max-restarts 1", "agent")],
-    ids=["static", "c10d", "lost_node"],
-)
-def test_save_that_torch_would_let_finish_outlasts_the_join_timeout(unchanged, form, fault):
-    work = f"once || exit 0; if [ $RANK = 0 ]; then {LONG_SAVE}; else await fail; exit 1; fi"
-    saver, other = unchanged.running(form, "restarts=1,join_timeout=20s", work)
-    saver.until_ran(2)
-    unchanged.touch("fail") if fault == "worker" else other.process.kill()
-    assert not saver.ended_within(25)
-    unchanged.touch("end")
-    saver.until_ran(3)
-    assert saver.ran() == ["0/2", "saving", "saved"]
-
-
-@exhaustive
-def test_worker_that_keeps_writing_does_not_lock_out_a_replacement_under_c10d(unchanged):
-    work, adopt = f"once || exit 0; if [ $RANK = 0 ]; then {LONG_SAVE}; else await never; fi", "restarts=1,join_timeout=40s"
-    writer, lost = unchanged.running(C10D, adopt, work)
-    writer.until_ran(2)
-    lost.process.kill()
-    writer.until_said("finished writing")
-    assert outcome([writer, unchanged.start(C10D, 1, adopt)]) == "0/2 saving 0/2 exit 0; 1/2 exit 0"
-
-
-@exhaustive
-def test_sigterm_ends_the_wait_for_a_file(unchanged):
-    writer, lost = unchanged.running(STATIC, work=f"if [ $RANK = 0 ]; then {LONG_SAVE}; else await never; fi")
-    writer.until_ran(2)
-    lost.process.kill()
-    writer.until_said("finished writing .* gets SIGTERM")
-    writer.process.terminate()
-    assert outcome([writer]) == "0/2 saving exit 1"
-
-
-@exhaustive
-def test_write_counts_as_hung_after_ten_minutes_without_progress(tmp_path):
-    os.mkfifo(fifo := tmp_path / "slow.pt")
-    program = "import os, sys; os.write(os.open(sys.argv[1], os.O_RDWR), bytes(8 << 20))"
-
-    def counts_after(seconds):
-        files = OpenFiles(idle_s=30)
-        return files.active([writer.pid], 0) and files.active([writer.pid], seconds)
-
-    with subprocess.Popen([TORCHRUN[0], "-c", program, fifo]) as writer:
-        try:
-            until(lambda: counts_after(599), timeout_s=20)
-            assert not counts_after(601)
-        finally:
-            writer.kill()
-
-
-@exhaustive
-@pytest.mark.parametrize(("adopt", "wait_s"), [("shutdown_timeout=5s", 20), ("restarts=1", 10)])
-def test_worker_gets_no_signal_while_it_writes_a_file(unchanged, adopt, wait_s):
-    work = f"once || exit 0; if [ $RANK = 0 ]; then {LONG_SAVE}; await never; else await fail; exit 1; fi"
-    both = saver, other = unchanged.running(STATIC, adopt, work)
-    saver.until_ran(2)
-    unchanged.touch("fail") if "restarts" in adopt else other.process.terminate()
-    saver.until_said("finished writing .*last.pt")
-    assert not saver.ended_within(wait_s)
-    unchanged.touch("end")
-    rest = "0/2 exit 0; 1/2 1/2 exit 0" if "restarts" in adopt else "exit 1; 1/2 exit 1"
-    assert outcome(both) == f"0/2 saving saved {rest}"
-
-
-@exhaustive
-@pytest.mark.parametrize("mode", [">notes", ">>notes", ">notes.log"])
-def test_open_log_does_not_keep_the_workers_of_a_failed_job(unchanged, mode):
-    both = unchanged.running(STATIC, "shutdown_timeout=5s", f"exec 3{mode}; while sleep 0.1; do echo step >&3; done")
-    both[1].process.terminate()
-    assert outcome(both) == "0/2 exit 1; 1/2 exit 1"
-    assert bool(both[0].said("finished writing")) == (mode == ">notes")
 
 
 @exhaustive

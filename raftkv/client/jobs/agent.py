@@ -68,6 +68,7 @@ class NodeAgent:
         self._outage_timeout_s = optional_seconds("outage_timeout", outage_timeout)
         self._channel = channel_of(participant)
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._restart_join_timeout: Callable[[], None] = lambda: None
         self._making_room = False
         self._hang_logged = False
         self._check_steps_at: float | None = None
@@ -132,7 +133,12 @@ class NodeAgent:
             elif limit.when() is None:
                 limit.reschedule(loop.time() + timeout)
 
+        def restart_timeout() -> None:
+            if timeout is not None and limit.when() is not None and not limit.expired():
+                limit.reschedule(loop.time() + timeout)
+
         stop_observing = node.observe(on_status)
+        self._restart_join_timeout = restart_timeout
         try:
             async with limit:
                 if max_hangs is not None:
@@ -145,6 +151,7 @@ class NodeAgent:
                 node.preempted = True
             raise await give_up(node, timeout or 0.0) from None
         finally:
+            self._restart_join_timeout = lambda: None
             stop_observing()
 
     async def record_script(self, script: str) -> None:

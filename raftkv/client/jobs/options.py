@@ -195,6 +195,7 @@ ADOPT_OPTIONS: Mapping[str, Option] = {
     "restarts": Option(NUMBER, "how often each agent restarts failed workers", unset="`--max-restarts`"),
     "job": Option(TEXT, "the job's name, by which a later launch [finds its checkpoints](../training/adopt.md#resume-in-the-next-launch)", unset="a new name"),
     "port": Option(_number(65534), "the member's port on the master; 0: any free one", "0"),
+    "write_timeout": Option(SECONDS, "how long an agent waits for workers that are writing a file before it stops them", unset="[depends on the event](adoption.md#stopping-workers)"),
 }
 """Only for RAFTKV_ADOPT."""
 # fmt: on

@@ -15,6 +15,7 @@ import os
 import shlex
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
+from functools import cached_property
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -48,8 +49,9 @@ from raftkv.torch._adopt.exit_barrier import outcome_or_barrier
 from raftkv.torch._adopt.handshake import POLL_S, Adoption, Declined, Handshake, serve_store
 from raftkv.torch._adopt.launch import Launch
 from raftkv.torch._adopt.master import REACH_S, master_ended
-from raftkv.torch._adopt.stops import stop_workers
-from raftkv.torch._launch.agent import SHUTDOWN_TIMEOUT_S, State
+from raftkv.torch._adopt.stops import BEFORE_END_S, BEFORE_RESTART_S, stop_workers, wait_for_files
+from raftkv.torch._adopt.writers import GRACE_S, Writers, limit_under_c10d, limit_without_c10d_master
+from raftkv.torch._launch.agent import State
 from raftkv.torch._launch.exits import Exits, Outcome
 from raftkv.torch._launch.handler import RaftkvRendezvous
 from raftkv.torch._launch.launcher import calling_agent, calling_config, starts_python, without_traceback
@@ -64,8 +66,6 @@ LINGER_S = 5.0
 """Seconds for which the master's member stays up after a failure. A scheduler may wait for this agent's exit to end the other nodes."""
 LINGER_AFTER_SUCCESS_S = 300.0
 """The same after a success or during a planned stop: the timeout of torch's exit barrier."""
-MAX_DELAY_S = 600.0
-"""For workers that are writing a file when torch would stop them."""
 _ELASTIC = "torch.distributed.elastic"
 PRIVATE_NAMES = (
     f"{_ELASTIC}.rendezvous.utils:_matches_machine_hostname",
@@ -186,39 +186,37 @@ class AdoptedRendezvous(RaftkvRendezvous):
 
         def stop_undisturbed(*args: Any, **options: Any) -> None:
             if self._hooks is not None and not self._membership.joined().value.node.cut_off:  # those workers must not save
-                stop_workers(
-                    agent._pcontext,
-                    self._diagnosis.running,
-                    self._hooks._shutdown_timeout_s,
-                    self._max_wait_for_files_s,
-                    has_node_left=self._master_has_ended or self._has_node_left(),
-                    restarts=self._launch.restarts > 0 and not self._master_has_ended and not self.is_closed(),
-                )
+                running, timeout_s = self._diagnosis.running, self._hooks._shutdown_timeout_s
+                has_node_left = self._master_has_ended or self._has_node_left()
+                restarts = self._launch.restarts and not self._master_has_ended and not self.is_closed()
+                min_s = BEFORE_RESTART_S if restarts else BEFORE_END_S if has_node_left else 0
+                wait_for_files(running, min_s, timeout_s, self._write_limit_s, self._writers.announce)
+                self._writers.withdraw()
+                stop_workers(agent._pcontext, running, timeout_s, has_node_left=has_node_left)
             stop(*args, **options)
 
         agent._stop_workers = stop_undisturbed
 
-    def _max_wait_for_files_s(self) -> float:
-        """A limit leaves time to join before the other nodes give up."""
-        if not self._torch_would_stop_workers():
-            return math.inf
-        return min((float(self._options["join_timeout"]) - SHUTDOWN_TIMEOUT_S) / 2, MAX_DELAY_S)
+    @cached_property
+    def _writers(self) -> Writers:
+        return Writers(self._membership.joined().value)
 
-    def _torch_would_stop_workers(self) -> bool:
-        """The static backend never does so for another node. c10d does when it loses its store, or when a node joins or restarts."""
+    def _write_limit_s(self) -> float:
+        """By default, there is a limit only where torch would stop the workers too."""
         agent = self._membership.joined()
+        if (given := self._launch.options["write_timeout"]) is not None:
+            return float(given)
+        if any(self._diagnosis.workers.exit_codes().values()):
+            return GRACE_S
         if self._launch.is_static or (world := agent.value.participant.round) is None:
-            return False
+            return math.inf
         if self._master_has_ended:
-            return True
+            return limit_without_c10d_master(self._membership.status or pb.JobStatus(), world)
         try:  # the cluster does not publish each join
             status = agent.run(asyncio.wait_for(agent.value.client.rendezvous(self._job).status(), REACH_S))
         except (RaftKVError, TimeoutError):
-            return False
-        if status.waiting or status.token > world.token:
-            return True
-        may_join = end_of(status).kind not in FAILURES or self._restart_count < self._launch.restarts_of_command
-        return may_join and status.ready > 0 and status.ready + status.awaited >= world.world_size
+            return math.inf
+        return limit_under_c10d(status, world, self._launch.restarts_of_command)
 
     def _has_node_left(self) -> bool:
         """Whether that has ended the round, or the job was closed without a failed worker, as `_fail_job` does."""
@@ -241,7 +239,8 @@ class AdoptedRendezvous(RaftkvRendezvous):
                 self._end()
         try:
             agent.run(self._register(agent.value.client, agent.value.participant))
-            return super()._next_round()
+            with self._writers.extending_join_timeout():
+                return super()._next_round()
         except ClientClosedError:
             self._end()
 
@@ -249,6 +248,8 @@ class AdoptedRendezvous(RaftkvRendezvous):
         """All earlier workers have ended by now, so none can write to the new store."""
         if self._launch.is_static and world.rank != self._launch.node_rank:
             raise without_traceback(RendezvousStateError("two nodes have the same --node-rank: give each its own"))
+        if world.number > 1 and not self._membership.joined().run(self._writers.wait(world)):
+            return False
         if world.rank == 0:
             store.set(STORE_ADDRESS, self._serve_workers(world))
         try:

@@ -30,21 +30,8 @@ Running = Callable[[], Mapping[int, int]]
 """Returns the ids of the processes that have not ended, by local rank."""
 
 
-def stop_workers(
-    workers: Any,
-    running: Running,
-    shutdown_timeout_s: float,
-    max_wait_s: Callable[[], float],
-    *,
-    has_node_left: bool,
-    restarts: bool,
-) -> None:
-    """`workers`: torch's PContext. Raises SignalException if the agent gets a signal meanwhile.
-
-    `max_wait_s` returns for how long the workers may go on writing from now.
-    """
-    min_s = BEFORE_RESTART_S if restarts else BEFORE_END_S if has_node_left else 0
-    _wait_for_files(running, min_s, shutdown_timeout_s, max_wait_s)
+def stop_workers(workers: Any, running: Running, shutdown_timeout_s: float, *, has_node_left: bool) -> None:
+    """`workers`: torch's PContext. Raises SignalException if the agent gets a signal meanwhile."""
     if has_node_left and running():
         log_line(f"the job has ended or lost a node: the workers get SIGTERM, and have {shutdown_timeout_s:g} s to exit")
     send = os.killpg if hasattr(workers, "subprocess_handlers") else os.kill  # as torch does
@@ -65,18 +52,21 @@ def stop_workers(
     workers.close(signal.SIGKILL)
 
 
-def _wait_for_files(running: Running, min_s: float, idle_s: float, max_wait_s: Callable[[], float]) -> None:
-    """Returns when the workers have exited, or write no file any more."""
+def wait_for_files(
+    running: Running, min_s: float, idle_s: float, limit_s: Callable[[], float], on_write: Callable[[], None]
+) -> None:
+    """Returns when the workers have exited, or write no file any more. `limit_s` returns for how long they may go on from now."""
     files, has_logged = OpenFiles(idle_s), False
     deadline, limit = CLOCK.now() + min_s, math.inf
     while running():
         now = CLOCK.now()
         if name := files.active(running().values(), now):
-            limit = min(limit, now + max_wait_s())
+            on_write()
+            limit = min(limit, now + limit_s())
             deadline = max(deadline, min(now + WRITE_PAUSE_S, limit))
             if not has_logged:
                 log_line(
-                    f"the workers are stopped when they have finished writing {printable(name)}, or when this agent gets SIGTERM"
+                    f"the workers are stopped when they have finished writing {printable(name)}. write_timeout limits this wait"
                 )
                 has_logged = True
         if now >= deadline:

@@ -1,0 +1,170 @@
+"""How an adopted launch stops workers that are writing a file."""
+
+import math
+import os
+import subprocess
+from types import SimpleNamespace
+
+import pytest
+
+from raftkv.pb import rendezvous as pb
+from raftkv.torch._adopt.open_files import OpenFiles
+from raftkv.torch._adopt.writers import limit_under_c10d
+from tests.embed.leftovers import until
+from tests.torch.adoption import C10D, STATIC, outcome
+from tests.torch.agents import TORCHRUN
+
+exhaustive = pytest.mark.exhaustive
+LONG_SAVE = "(exec 3>last.pt; note saving; until [ -e end ]; do head -c 70000 /dev/zero >&3; sleep 0.2; done); note saved"
+SAVES_OR_FAILS = f"once || exit 0; if [ $RANK = 0 ]; then {LONG_SAVE}; else await fail; exit 1; fi"
+
+
+@pytest.mark.parametrize(
+    ("kind", "status", "max_restarts", "limit_s"),
+    [
+        ("WORKER_FAILED", {"awaited": 3}, 2, math.inf),
+        ("WORKER_FAILED", {"ready": 1, "awaited": 2}, 2, 30),
+        ("WORKER_FAILED", {"ready": 1, "awaited": 2}, 1, 600),
+        ("WORKER_FAILED", {"ready": 1, "awaited": 2}, 0, math.inf),
+        ("DIED", {"ready": 1, "awaited": 1}, 2, 600),
+        ("DIED", {"ready": 1, "awaited": 1}, 0, math.inf),
+        ("DIED", {"ready": 2, "awaited": 1}, 0, 30),
+        ("DIED", {"token": 8}, 2, 600),
+        ("DIED", {"token": 7, "waiting": 1}, 0, 30),
+    ],
+)
+def test_limit_of_a_write_in_the_second_round_of_three_nodes(kind, status, max_restarts, limit_s):
+    world = SimpleNamespace(number=2, token=7, world_size=3)
+    assert limit_under_c10d(pb.JobStatus(rules=9, end={"kind": kind}, **status), world, max_restarts) == limit_s
+
+
+@exhaustive
+def test_write_timeout_limits_the_wait(unchanged):
+    both = unchanged.running(STATIC, "restarts=1,write_timeout=0", SAVES_OR_FAILS)
+    both[0].until_ran(2)
+    unchanged.touch("fail")
+    assert outcome(both) == "0/2 saving 0/2 exit 0; 1/2 1/2 exit 0"
+
+
+@exhaustive
+def test_failure_of_a_sibling_limits_the_wait(unchanged):
+    writer, lost = unchanged.running(f"{STATIC} --nproc-per-node 2", work=SAVES_OR_FAILS.removeprefix("once || exit 0;"))
+    writer.until_ran(3)
+    lost.process.kill()
+    writer.until_said("finished writing")
+    unchanged.touch("fail")
+    assert writer.wait() == 1
+
+
+@exhaustive
+def test_save_outlasts_a_master_that_ends_because_a_third_node_is_lost(unchanged):
+    form, works = C10D.replace("nnodes 2", "nnodes 3"), ("await never", LONG_SAVE, "await never")
+    master, saver, lost = (unchanged.start(form, rank, work=work) for rank, work in enumerate(works))
+    saver.until_ran(2)
+    lost.process.kill()
+    assert master.wait() == 1
+    assert not saver.ended_within(45)
+    unchanged.touch("end")
+    assert outcome([saver]) == "1/3 saving saved exit 1"
+
+
+@exhaustive
+def test_elastic_world_starts_no_worker_beside_a_save(unchanged):
+    form, work = C10D.replace("nnodes 2", "nnodes 1:2"), SAVES_OR_FAILS.replace("exit 0", "{ await finish; exit; }")
+    both = unchanged.running(form, "restarts=1,last_call_timeout=15s", work)
+    saver, other = sorted(both, key=lambda each: each.ran())
+    saver.until_ran(2)
+    unchanged.touch("fail")
+    assert not other.ended_within(25)
+    assert other.ran() == ["1/2"]
+    unchanged.touch("end")
+    saver.until_ran(4)
+    unchanged.touch("finish")
+    assert ([each.wait() for each in both], saver.ran()[2]) == ([0, 0], "saved")
+
+
+@exhaustive
+def test_blocked_write_delays_a_restart_of_c10d_only_briefly(unchanged):
+    save = "mkfifo slow.pt; exec 3<>slow.pt; note saving; dd if=/dev/zero of=slow.pt bs=1M count=1"
+    work = f"once || exit 0; if [ $RANK = 0 ]; then {save}; else await fail; exit 1; fi"
+    both = unchanged.running(f"{C10D} --max-restarts 1", "shutdown_timeout=1s", work)
+    both[0].until_ran(2)
+    unchanged.touch("fail")
+    assert not both[0].ended_within(20)
+    assert outcome(both) == "0/2 saving 0/2 exit 0; 1/2 1/2 exit 0"
+
+
+@exhaustive
+@pytest.mark.parametrize(
+    ("form", "fault"),
+    [(f"{STATIC} --max-restarts 1", "worker"), (C10D, "worker"), (f"{C10D} --max-restarts 1", "agent")],
+    ids=["static", "c10d", "lost_node"],
+)
+def test_save_that_torch_would_let_finish_outlasts_the_join_timeout(unchanged, form, fault):
+    saver, other = unchanged.running(form, "restarts=1,join_timeout=20s", SAVES_OR_FAILS)
+    saver.until_ran(2)
+    unchanged.touch("fail") if fault == "worker" else other.process.kill()
+    assert not saver.ended_within(40)
+    unchanged.touch("end")
+    rest = "0/2 exit 0; 1/2 1/2 exit 0" if fault == "worker" else "exit 1; 1/2 exit -9"
+    assert outcome([saver, other]) == f"0/2 saving saved {rest}"
+
+
+@exhaustive
+def test_worker_that_keeps_writing_does_not_lock_out_a_replacement_under_c10d(unchanged):
+    work, adopt = f"once || exit 0; if [ $RANK = 0 ]; then {LONG_SAVE}; else await never; fi", "restarts=1,join_timeout=40s"
+    writer, lost = unchanged.running(C10D, adopt, work)
+    writer.until_ran(2)
+    lost.process.kill()
+    writer.until_said("finished writing")
+    assert outcome([writer, unchanged.start(C10D, 1, adopt)]) == "0/2 saving 0/2 exit 0; 1/2 exit 0"
+
+
+@exhaustive
+def test_sigterm_ends_the_wait_for_a_file(unchanged):
+    writer, lost = unchanged.running(STATIC, work=f"if [ $RANK = 0 ]; then {LONG_SAVE}; else await never; fi")
+    writer.until_ran(2)
+    lost.process.kill()
+    writer.until_said("finished writing")
+    writer.process.terminate()
+    assert outcome([writer]) == "0/2 saving exit 1"
+
+
+@exhaustive
+def test_write_counts_as_hung_after_ten_minutes_without_progress(tmp_path):
+    os.mkfifo(fifo := tmp_path / "slow.pt")
+    program = "import os, sys; os.write(os.open(sys.argv[1], os.O_RDWR), bytes(8 << 20))"
+
+    def counts_after(seconds):
+        files = OpenFiles(idle_s=30)
+        return files.active([writer.pid], 0) and files.active([writer.pid], seconds)
+
+    with subprocess.Popen([TORCHRUN[0], "-c", program, fifo]) as writer:
+        try:
+            until(lambda: counts_after(599), timeout_s=20)
+            assert not counts_after(601)
+        finally:
+            writer.kill()
+
+
+@exhaustive
+@pytest.mark.parametrize(("adopt", "wait_s"), [("shutdown_timeout=5s", 20), ("restarts=1", 10)])
+def test_worker_gets_no_signal_while_it_writes_a_file(unchanged, adopt, wait_s):
+    work = f"once || exit 0; if [ $RANK = 0 ]; then {LONG_SAVE}; await never; else await fail; exit 1; fi"
+    both = saver, other = unchanged.running(STATIC, adopt, work)
+    saver.until_ran(2)
+    unchanged.touch("fail") if "restarts" in adopt else other.process.terminate()
+    saver.until_said("finished writing .*last.pt")
+    assert not saver.ended_within(wait_s)
+    unchanged.touch("end")
+    rest = "0/2 exit 0; 1/2 1/2 exit 0" if "restarts" in adopt else "exit 1; 1/2 exit 1"
+    assert outcome(both) == f"0/2 saving saved {rest}"
+
+
+@exhaustive
+@pytest.mark.parametrize("mode", [">notes", ">>notes", ">notes.log"])
+def test_open_log_does_not_keep_the_workers_of_a_failed_job(unchanged, mode):
+    both = unchanged.running(STATIC, "shutdown_timeout=5s", f"exec 3{mode}; while sleep 0.1; do echo step >&3; done")
+    both[1].process.terminate()
+    assert outcome(both) == "0/2 exit 1; 1/2 exit 1"
+    assert bool(both[0].said("finished writing")) == (mode == ">notes")
