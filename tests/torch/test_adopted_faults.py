@@ -340,9 +340,10 @@ def test_worker_resumes_but_a_program_that_it_starts_is_outside_the_job(unchange
 @exhaustive
 @pytest.mark.timeout(600)
 def test_all_ranks_behind_a_wrapper_are_outside_the_job(unchanged):
+    Path(unchanged.folder, "python_prof.sh").symlink_to("train")
     Path(unchanged.folder, "steps.py").write_text(WITH_STEPS)
     work = f"exec $([ $RANK = 0 ] && echo timeout 500) {TORCHRUN[0]} steps.py"
-    node = unchanged.start("--standalone --nproc-per-node 2", 0, work=work, STEPS="2")
+    node = unchanged.start("--standalone --nproc-per-node 2", 0, work=work, program="--no-python ./python_prof.sh", STEPS="2")
     assert node.process.wait(500) == 0
     assert len(node.said(r"trained \d")) == 4
     assert not (unchanged.folder / "saves").exists()

@@ -17,6 +17,20 @@ from tests.torch.agents import TORCHRUN
 exhaustive = pytest.mark.exhaustive
 LONG_SAVE = "(exec 3>last.pt; note saving; until [ -e end ]; do head -c 70000 /dev/zero >&3; sleep 0.2; done); note saved"
 SAVES_OR_FAILS = f"once || exit 0; if [ $RANK = 0 ]; then {LONG_SAVE}; else await fail; exit 1; fi"
+HANGS_AND_WRITES = """
+import os, sys, threading, time, torch.distributed as dist
+if os.environ["TORCHELASTIC_RESTART_COUNT"] != "0":
+    sys.exit()
+def record():
+    with open("metrics.bin", "wb", 0) as file:
+        while file.write(bytes(4000)):
+            time.sleep(0.1)
+dist.init_process_group("gloo")
+if dist.get_rank():
+    threading.Thread(target=record).start()
+    time.sleep(999)
+dist.barrier()
+"""
 
 
 @pytest.mark.parametrize(
@@ -36,6 +50,14 @@ SAVES_OR_FAILS = f"once || exit 0; if [ $RANK = 0 ]; then {LONG_SAVE}; else awai
 def test_limit_of_a_write_in_the_second_round_of_three_nodes(kind, status, max_restarts, limit_s):
     world = SimpleNamespace(number=2, token=7, world_size=3)
     assert limit_under_c10d(pb.JobStatus(rules=9, end={"kind": kind}, **status), world, max_restarts) == limit_s
+
+
+@exhaustive
+def test_requested_timeout_restarts_a_hung_worker_that_keeps_writing(unchanged):
+    (unchanged.folder / "hangs.py").write_text(HANGS_AND_WRITES)
+    both = unchanged.both(STATIC, "restarts=1,standstill_timeout=4", program="hangs.py")
+    both[1].until_said("finished writing")
+    assert outcome(both) == "exit 0; exit 0"
 
 
 @exhaustive

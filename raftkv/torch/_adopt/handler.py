@@ -50,7 +50,7 @@ from raftkv.torch._adopt.handshake import POLL_S, Adoption, Declined, Handshake,
 from raftkv.torch._adopt.launch import Launch
 from raftkv.torch._adopt.master import REACH_S, master_ended
 from raftkv.torch._adopt.stops import BEFORE_END_S, BEFORE_RESTART_S, stop_workers, wait_for_files
-from raftkv.torch._adopt.writers import GRACE_S, Writers, limit_under_c10d, limit_without_c10d_master
+from raftkv.torch._adopt.writers import GRACE_S, Writers, limit_after_hang, limit_under_c10d, limit_without_c10d_master
 from raftkv.torch._launch.agent import State
 from raftkv.torch._launch.exits import Exits, Outcome
 from raftkv.torch._launch.handler import RaftkvRendezvous
@@ -202,16 +202,20 @@ class AdoptedRendezvous(RaftkvRendezvous):
         return Writers(self._membership.joined().value)
 
     def _write_limit_s(self) -> float:
-        """By default, there is a limit only where torch would stop the workers too."""
-        agent = self._membership.joined()
         if (given := self._launch.options["write_timeout"]) is not None:
             return float(given)
+        last = self._membership.status or pb.JobStatus()
+        return min(limit_after_hang(last, self._options["standstill_timeout"]), self._limit_under_torch_s(last))
+
+    def _limit_under_torch_s(self, last: pb.JobStatus) -> float:
+        """Finite only where torch would stop the workers too."""
+        agent = self._membership.joined()
         if any(self._diagnosis.workers.exit_codes().values()):
             return GRACE_S
         if self._launch.is_static or (world := agent.value.participant.round) is None:
             return math.inf
         if self._master_has_ended:
-            return limit_without_c10d_master(self._membership.status or pb.JobStatus(), world)
+            return limit_without_c10d_master(last, world)
         try:  # the cluster does not publish each join
             status = agent.run(asyncio.wait_for(agent.value.client.rendezvous(self._job).status(), REACH_S))
         except (RaftKVError, TimeoutError):

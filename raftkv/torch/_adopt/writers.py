@@ -90,6 +90,14 @@ class Writers:
             self._may_have_key = False
 
 
+def limit_after_hang(last: pb.JobStatus, standstill_timeout_s: float | None) -> float:
+    """A thread of a hung worker may write forever, which would defeat a timeout that the user has set."""
+    end = pb.End() if last.token else end_of(last)
+    if standstill_timeout_s and (end.wait or end.gave_up):
+        return max(standstill_timeout_s, GRACE_S)
+    return GRACE_S if end.kind == pb.End.HANG else math.inf
+
+
 def limit_under_c10d(status: pb.JobStatus, world: Round, max_restarts: int) -> float:
     """Seconds that the workers of `world` may go on writing. c10d stops them when a node joins or restarts.
 

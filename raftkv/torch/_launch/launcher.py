@@ -3,6 +3,7 @@
 The agent is a local variable of the frames that call the handler, so it is read from there.
 """
 
+import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -31,7 +32,9 @@ def calling_config() -> Any:
 def starts_python() -> bool:
     """Whether the workers of that launch are Python itself. Under --no-python, they may be wrappers."""
     entrypoint = _launch_argument("entrypoint")
-    return callable(entrypoint) or Path(entrypoint or "").name.startswith("python")
+    if callable(entrypoint) or entrypoint == sys.executable:
+        return True
+    return bool(re.fullmatch(r"python[\d.]*[dt]*", Path(entrypoint or "").name))
 
 
 def _launch_argument(name: str) -> Any:
