@@ -1,6 +1,5 @@
 """How an adopted launch stops workers that are writing a file."""
 
-import math
 import os
 import subprocess
 from types import SimpleNamespace
@@ -9,7 +8,7 @@ import pytest
 
 from raftkv.pb import rendezvous as pb
 from raftkv.torch._adopt.open_files import OpenFiles
-from raftkv.torch._adopt.writers import limit_under_c10d
+from raftkv.torch._adopt.write_limit import has_newcomer
 from tests.embed.leftovers import until
 from tests.torch.adoption import C10D, STATIC, outcome
 from tests.torch.agents import TORCHRUN
@@ -34,22 +33,19 @@ dist.barrier()
 
 
 @pytest.mark.parametrize(
-    ("kind", "status", "max_restarts", "limit_s"),
+    ("kind", "status", "expected"),
     [
-        ("WORKER_FAILED", {"awaited": 3}, 2, math.inf),
-        ("WORKER_FAILED", {"ready": 1, "awaited": 2}, 2, 30),
-        ("WORKER_FAILED", {"ready": 1, "awaited": 2}, 1, 600),
-        ("WORKER_FAILED", {"ready": 1, "awaited": 2}, 0, math.inf),
-        ("DIED", {"ready": 1, "awaited": 1}, 2, 600),
-        ("DIED", {"ready": 1, "awaited": 1}, 0, math.inf),
-        ("DIED", {"ready": 2, "awaited": 1}, 0, 30),
-        ("DIED", {"token": 8}, 2, 600),
-        ("DIED", {"token": 7, "waiting": 1}, 0, 30),
+        ("WORKER_FAILED", {"round": 3, "ready": 1, "awaited": 2}, False),
+        ("DIED", {"round": 3, "ready": 1, "awaited": 1}, False),
+        ("DIED", {"round": 3, "ready": 2, "awaited": 1}, True),
+        ("DIED", {"round": 2, "token": 7, "waiting": 1}, True),
+        ("DIED", {"round": 3, "token": 8, "waiting": 1}, False),
+        ("GROWTH", {"round": 4, "ready": 2, "awaited": 1}, False),
     ],
 )
-def test_limit_of_a_write_in_the_second_round_of_three_nodes(kind, status, max_restarts, limit_s):
+def test_newcomer_after_the_second_round_of_three_nodes(kind, status, expected):
     world = SimpleNamespace(number=2, token=7, world_size=3)
-    assert limit_under_c10d(pb.JobStatus(rules=9, end={"kind": kind}, **status), world, max_restarts) == limit_s
+    assert has_newcomer(pb.JobStatus(rules=9, end={"kind": kind}, **status), world) == expected
 
 
 @exhaustive
@@ -79,15 +75,39 @@ def test_failure_of_a_sibling_limits_the_wait(unchanged):
 
 
 @exhaustive
-def test_save_outlasts_a_master_that_ends_because_a_third_node_is_lost(unchanged):
-    form, works = C10D.replace("nnodes 2", "nnodes 3"), ("await never", LONG_SAVE, "await never")
-    master, saver, lost = (unchanged.start(form, rank, work=work) for rank, work in enumerate(works))
+@pytest.mark.parametrize("event", ["third_agent", "third_worker", "master"])
+def test_end_of_the_master_limits_a_save_only_if_it_came_first(unchanged, event):
+    form, works = C10D.replace("nnodes 2", "nnodes 3"), ("await finish", LONG_SAVE, "await fail; exit 1")
+    master, saver, third = (unchanged.start(form, rank, work=work) for rank, work in enumerate(works))
     saver.until_ran(2)
-    lost.process.kill()
+    master.until_ran()
+    third.until_ran()
+    if event == "third_worker":
+        unchanged.touch("fail")
+        third.wait()
+        unchanged.touch("finish")
+    else:
+        (master if event == "master" else third).process.terminate()
     assert master.wait() == 1
-    assert not saver.ended_within(45)
+    if event != "master":
+        assert not saver.ended_within(50)
+        unchanged.touch("end")
+    assert (saver.wait(), "saved" in saver.ran()) == (1, event != "master")
+
+
+@exhaustive
+def test_elastic_world_starts_no_worker_beside_a_handler_of_sigterm(unchanged):
+    save = "exec 3>out.bin; trap 'note saving; await end; exit' TERM; note ready; await never"
+    work = f"once || {{ await end; exit; }}; if [ $RANK = 0 ]; then {save}; else await fail; exit 1; fi"
+    both = unchanged.running(C10D.replace("nnodes 2", "nnodes 1:2"), "restarts=1,last_call_timeout=15s,write_timeout=5s", work)
+    saver, other = sorted(both, key=lambda each: each.ran())
+    saver.until_ran(2)
+    unchanged.touch("fail")
+    saver.until_ran(3)
+    assert not other.ended_within(18)
+    assert other.ran() == ["1/2"]
     unchanged.touch("end")
-    assert outcome([saver]) == "1/3 saving saved exit 1"
+    assert other.wait() == 0
 
 
 @exhaustive

@@ -6,6 +6,7 @@ master.py          the member on the master, and how the other agents detect the
 handler.py         what differs from `--rdzv-backend raftkv` while the job runs
 stops.py           stops the workers without harming their save
 open_files.py      whether they are writing a file
-writers.py         how long they may do so, and how the other nodes wait for them
+write_limit.py     for how long they may do so
+writers.py         how the other nodes wait for them
 exit_barrier.py    the success of a job whose member is down
 """

@@ -10,9 +10,9 @@ the master ends                  -                                       the oth
 # ruff: noqa: SLF001 (torch's agent has no hooks)
 
 import asyncio
-import math
 import os
 import shlex
+import signal
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from functools import cached_property
@@ -50,7 +50,8 @@ from raftkv.torch._adopt.handshake import POLL_S, Adoption, Declined, Handshake,
 from raftkv.torch._adopt.launch import Launch
 from raftkv.torch._adopt.master import REACH_S, master_ended
 from raftkv.torch._adopt.stops import BEFORE_END_S, BEFORE_RESTART_S, stop_workers, wait_for_files
-from raftkv.torch._adopt.writers import GRACE_S, Writers, limit_after_hang, limit_under_c10d, limit_without_c10d_master
+from raftkv.torch._adopt.write_limit import MASTER, WriteLimit
+from raftkv.torch._adopt.writers import Writers
 from raftkv.torch._launch.agent import State
 from raftkv.torch._launch.exits import Exits, Outcome
 from raftkv.torch._launch.handler import RaftkvRendezvous
@@ -191,8 +192,11 @@ class AdoptedRendezvous(RaftkvRendezvous):
                 restarts = self._launch.restarts and not self._master_has_ended and not self.is_closed()
                 min_s = BEFORE_RESTART_S if restarts else BEFORE_END_S if has_node_left else 0
                 wait_for_files(running, min_s, timeout_s, self._write_limit_s, self._writers.announce)
-                self._writers.withdraw()
+                if restarts and self._has_worker_failed():
+                    self._write_limit.record_failure()
                 stop_workers(agent._pcontext, running, timeout_s, has_node_left=has_node_left)
+                self._writers.withdraw()  # torch's wait for a killed process has no limit
+                agent._pcontext.close(signal.SIGKILL)
             stop(*args, **options)
 
         agent._stop_workers = stop_undisturbed
@@ -201,26 +205,15 @@ class AdoptedRendezvous(RaftkvRendezvous):
     def _writers(self) -> Writers:
         return Writers(self._membership.joined().value)
 
-    def _write_limit_s(self) -> float:
-        if (given := self._launch.options["write_timeout"]) is not None:
-            return float(given)
-        last = self._membership.status or pb.JobStatus()
-        return min(limit_after_hang(last, self._options["standstill_timeout"]), self._limit_under_torch_s(last))
+    @cached_property
+    def _write_limit(self) -> WriteLimit:
+        return WriteLimit(self._membership.joined().value, self._launch)
 
-    def _limit_under_torch_s(self, last: pb.JobStatus) -> float:
-        """Finite only where torch would stop the workers too."""
-        agent = self._membership.joined()
-        if any(self._diagnosis.workers.exit_codes().values()):
-            return GRACE_S
-        if self._launch.is_static or (world := agent.value.participant.round) is None:
-            return math.inf
-        if self._master_has_ended:
-            return limit_without_c10d_master(last, world)
-        try:  # the cluster does not publish each join
-            status = agent.run(asyncio.wait_for(agent.value.client.rendezvous(self._job).status(), REACH_S))
-        except (RaftKVError, TimeoutError):
-            return math.inf
-        return limit_under_c10d(status, world, self._launch.restarts_of_command)
+    def _write_limit_s(self) -> float:
+        return self._write_limit.seconds(has_failed=self._has_worker_failed(), master_has_ended=self._master_has_ended)
+
+    def _has_worker_failed(self) -> bool:
+        return any(self._diagnosis.workers.exit_codes().values())
 
     def _has_node_left(self) -> bool:
         """Whether that has ended the round, or the job was closed without a failed worker, as `_fail_job` does."""
@@ -262,6 +255,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
             return False
         self._store_address = RendezvousStoreInfo(host, int(port))
         self._restart_count = world.number - 1
+        self._write_limit.begin_round()
         return super()._prepare_round(store, world, participant)
 
     def _workers_environment(self, world: Round) -> dict[str, str]:
@@ -339,6 +333,8 @@ class AdoptedRendezvous(RaftkvRendezvous):
             self._resources.callback(lambda: task.get_loop().call_soon_threadsafe(task.cancel))
         with suppress(RaftKVError):
             await client.put(AGENTS + participant.node, "", lease=channel.lease_id, timeout=REACH_S)
+            if self._handshake.is_master:
+                await client.put(MASTER, participant.node, timeout=REACH_S)
 
     async def _watch_master(self, client: Client, participant: Participant) -> None:
         """Ends all waits for the member when the master has ended."""

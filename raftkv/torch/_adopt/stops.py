@@ -31,7 +31,7 @@ Running = Callable[[], Mapping[int, int]]
 
 
 def stop_workers(workers: Any, running: Running, shutdown_timeout_s: float, *, has_node_left: bool) -> None:
-    """`workers`: torch's PContext. Raises SignalException if the agent gets a signal meanwhile."""
+    """Sends SIGTERM to torch's PContext, and waits. Raises SignalException if the agent gets a signal meanwhile."""
     if has_node_left and running():
         log_line(f"the job has ended or lost a node: the workers get SIGTERM, and have {shutdown_timeout_s:g} s to exit")
     send = os.killpg if hasattr(workers, "subprocess_handlers") else os.kill  # as torch does
@@ -49,7 +49,6 @@ def stop_workers(workers: Any, running: Running, shutdown_timeout_s: float, *, h
             _wait(running, shutdown_timeout_s)
             workers.close(signal.SIGKILL)
         raise
-    workers.close(signal.SIGKILL)
 
 
 def wait_for_files(
