@@ -1,8 +1,10 @@
 """Launches of two nodes that do not mention raftkv."""
 
 import json
+import os
 import shlex
-from contextlib import ExitStack
+import signal
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from raftkv.testing.ports import Ports
@@ -43,6 +45,7 @@ class Nodes(ExitStack):
         self.ports = self.enter_context(Ports())
         self.port = self.ports.take_row(2)
         self._started = 0
+        self.callback(self._kill_orphans)
         (folder / "train").write_text(SCRIPT)
         (folder / "train").chmod(0o755)
 
@@ -72,6 +75,12 @@ class Nodes(ExitStack):
 
     def members(self):
         return processes_with(self.folder)
+
+    def _kill_orphans(self):
+        for process in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError):
+                if f"TMPDIR={self.folder}".encode() in (process / "environ").read_bytes().split(b"\0"):
+                    os.kill(int(process.name), signal.SIGKILL)
 
     def check_clean(self):
         until(lambda: not self.members() and not list(self.folder.glob("raftkv-embed-*/*")), timeout_s=20)

@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -16,6 +17,15 @@ from tests.torch.agents import TORCHRUN
 exhaustive = pytest.mark.exhaustive
 LONG_SAVE = "(exec 3>last.pt; note saving; until [ -e end ]; do head -c 70000 /dev/zero >&3; sleep 0.2; done); note saved"
 SAVES_OR_FAILS = f"once || exit 0; if [ $RANK = 0 ]; then {LONG_SAVE}; else await fail; exit 1; fi"
+SAVES_AS_ORPHAN = """
+import os, time
+agent = os.getppid()
+print("worker", os.getpid())
+while os.getppid() == agent:
+    time.sleep(0.1)
+time.sleep(3)
+print("has saved")
+"""
 HANGS_AND_WRITES = """
 import os, sys, threading, time, torch.distributed as dist
 if os.environ["TORCHELASTIC_RESTART_COUNT"] != "0":
@@ -54,6 +64,28 @@ def test_requested_timeout_restarts_a_hung_worker_that_keeps_writing(unchanged):
     both = unchanged.both(STATIC, "restarts=1,standstill_timeout=4", program="hangs.py")
     both[1].until_said("finished writing")
     assert outcome(both) == "exit 0; exit 0"
+
+
+@exhaustive
+@pytest.mark.parametrize(("nodes", "survives"), [("1", True), ("1:2", False)])
+def test_worker_outlives_its_killed_agent_unless_the_job_is_elastic(unchanged, nodes, survives):
+    (unchanged.folder / "saves.py").write_text(SAVES_AS_ORPHAN)
+    node = unchanged.start(C10D.replace("nnodes 2", f"nnodes {nodes}"), 0, "restarts=1,last_call_timeout=1", program="saves.py")
+    worker = Path("/proc", node.until_said(r"worker (\d+)\n"))
+    node.process.kill()
+    until(lambda: not (worker / "cwd").exists())
+    assert bool(node.said("has saved")) == survives
+
+
+@exhaustive
+def test_pause_between_two_files_does_not_end_a_save_when_another_agent_is_killed(unchanged):
+    saver, lost = unchanged.running(STATIC, work=f"[ $RANK = 0 ] || await never; await begin; {LONG_SAVE}")
+    lost.kill()
+    assert not saver.ended_within(7)
+    unchanged.touch("begin")
+    saver.until_said("finished writing")
+    unchanged.touch("end")
+    assert outcome([saver]) == "0/2 saving saved exit 1"
 
 
 @exhaustive
@@ -96,8 +128,9 @@ def test_end_of_the_master_limits_a_save_only_if_it_came_first(unchanged, event)
 
 
 @exhaustive
-def test_elastic_world_starts_no_worker_beside_a_handler_of_sigterm(unchanged):
-    save = "exec 3>out.bin; trap 'note saving; await end; exit' TERM; note ready; await never"
+@pytest.mark.parametrize("output", ["out.bin", "/dev/null"])
+def test_elastic_world_starts_no_worker_beside_a_handler_of_sigterm(unchanged, output):
+    save = f"exec 3>{output}; trap 'note saving; await end; exit' TERM; note ready; await never"
     work = f"once || {{ await end; exit; }}; if [ $RANK = 0 ]; then {save}; else await fail; exit 1; fi"
     both = unchanged.running(C10D.replace("nnodes 2", "nnodes 1:2"), "restarts=1,last_call_timeout=15s,write_timeout=5s", work)
     saver, other = sorted(both, key=lambda each: each.ran())

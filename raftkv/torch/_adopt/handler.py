@@ -10,6 +10,7 @@ the master ends                  -                                       the oth
 # ruff: noqa: SLF001 (torch's agent has no hooks)
 
 import asyncio
+import math
 import os
 import shlex
 import signal
@@ -52,7 +53,7 @@ from raftkv.torch._adopt.master import REACH_S, master_ended
 from raftkv.torch._adopt.stops import BEFORE_END_S, BEFORE_RESTART_S, stop_workers, wait_for_files
 from raftkv.torch._adopt.write_limit import MASTER, WriteLimit
 from raftkv.torch._adopt.writers import Writers
-from raftkv.torch._launch.agent import State
+from raftkv.torch._launch.agent import CLOCK, State
 from raftkv.torch._launch.exits import Exits, Outcome
 from raftkv.torch._launch.handler import RaftkvRendezvous
 from raftkv.torch._launch.launcher import calling_agent, calling_config, starts_python, without_traceback
@@ -67,6 +68,8 @@ LINGER_S = 5.0
 """Seconds for which the master's member stays up after a failure. A scheduler may wait for this agent's exit to end the other nodes."""
 LINGER_AFTER_SUCCESS_S = 300.0
 """The same after a success or during a planned stop: the timeout of torch's exit barrier."""
+AGENTS_SKEW_S = 0.5
+"""By which another agent may learn earlier that a round has ended."""
 _ELASTIC = "torch.distributed.elastic"
 PRIVATE_NAMES = (
     f"{_ELASTIC}.rendezvous.utils:_matches_machine_hostname",
@@ -153,6 +156,8 @@ class AdoptedRendezvous(RaftkvRendezvous):
             self._set_restarts(agent)
             self._protect_stops(agent)
         joined = super().next_rendezvous()
+        if self._hooks is not None:  # torch lets them finish a save, but an elastic job would at once continue beside them
+            self._hooks.kills_orphans = self._launch.min_nodes < self._launch.max_nodes
         if self._has_started:
             log_line("restarting the workers: the script runs from its top, and must load its own checkpoint")
         self._has_started = True
@@ -187,19 +192,33 @@ class AdoptedRendezvous(RaftkvRendezvous):
 
         def stop_undisturbed(*args: Any, **options: Any) -> None:
             if self._hooks is not None and not self._membership.joined().value.node.cut_off:  # those workers must not save
-                running, timeout_s = self._diagnosis.running, self._hooks._shutdown_timeout_s
-                has_node_left = self._master_has_ended or self._has_node_left()
-                restarts = self._launch.restarts and not self._master_has_ended and not self.is_closed()
-                min_s = BEFORE_RESTART_S if restarts else BEFORE_END_S if has_node_left else 0
-                wait_for_files(running, min_s, timeout_s, self._write_limit_s, self._writers.announce)
-                if restarts and self._has_worker_failed():
-                    self._write_limit.record_failure()
-                stop_workers(agent._pcontext, running, timeout_s, has_node_left=has_node_left)
-                self._writers.withdraw()  # torch's wait for a killed process has no limit
-                agent._pcontext.close(signal.SIGKILL)
+                self._stop_after_writes(agent._pcontext, self._hooks._shutdown_timeout_s)
             stop(*args, **options)
 
         agent._stop_workers = stop_undisturbed
+
+    def _stop_after_writes(self, workers: Any, timeout_s: float) -> None:
+        running, world = self._diagnosis.running, self._membership.joined().value.participant.round
+        has_node_left = self._master_has_ended or self._has_node_left()
+        restarts = self._launch.restarts and not self._master_has_ended and not self.is_closed()
+        min_s = BEFORE_RESTART_S if restarts else BEFORE_END_S
+        # After this, a worker may fail only because a third agent has stopped its peer.
+        signals_at = math.inf if world is not None and world.world_size <= 2 else CLOCK.now() + min_s - AGENTS_SKEW_S
+
+        def has_failed() -> bool:
+            return CLOCK.now() < signals_at and any(self._diagnosis.workers.exit_codes().values())
+
+        def limit_s() -> float:
+            return self._write_limit.seconds(has_failed=has_failed(), master_has_ended=self._master_has_ended)
+
+        if restarts and running():  # they may save on SIGTERM
+            self._writers.announce()
+        wait_for_files(running, min_s, timeout_s, limit_s, self._writers.announce)
+        if restarts and has_failed():
+            self._write_limit.record_failure()
+        stop_workers(workers, running, timeout_s, has_node_left=has_node_left)
+        self._writers.withdraw()  # torch's wait for a killed process has no limit
+        workers.close(signal.SIGKILL)
 
     @cached_property
     def _writers(self) -> Writers:
@@ -208,12 +227,6 @@ class AdoptedRendezvous(RaftkvRendezvous):
     @cached_property
     def _write_limit(self) -> WriteLimit:
         return WriteLimit(self._membership.joined().value, self._launch)
-
-    def _write_limit_s(self) -> float:
-        return self._write_limit.seconds(has_failed=self._has_worker_failed(), master_has_ended=self._master_has_ended)
-
-    def _has_worker_failed(self) -> bool:
-        return any(self._diagnosis.workers.exit_codes().values())
 
     def _has_node_left(self) -> bool:
         """Whether that has ended the round, or the job was closed without a failed worker, as `_fail_job` does."""

@@ -1,4 +1,4 @@
-"""While the workers of an ended round still write a file, the other nodes neither give up nor start workers."""
+"""While the workers of an ended round may still write a file, the other nodes neither give up nor start workers."""
 
 import asyncio
 from collections.abc import Iterator
@@ -30,7 +30,7 @@ class Writers:
         self._others_write = False
 
     def announce(self) -> None:
-        """Call it repeatedly while this node's workers write."""
+        """Call it repeatedly while this node's workers may write."""
         if not self._has_key:
             self._may_have_key = True
             lease = channel_of(self._agent.participant).lease_id
@@ -75,7 +75,7 @@ class Writers:
                 await self._agent.client.range(WRITERS, prefix=True, count_only=True, timeout=ANSWER_S)
             ).count > 0
         if self._others_write and not before:
-            log_line("waiting for another node, whose workers are still writing a file")
+            log_line("waiting for another node to stop its workers")
         return self._others_write
 
     async def _delete_key(self) -> None:

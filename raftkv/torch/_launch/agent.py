@@ -194,6 +194,8 @@ class AgentHooks:
         self._finish_by: float | None = None
         """After another node has failed the job: when the workers are stopped."""
         self._kept = KeptWorkers(diagnosis.workers.observers) if sys.platform == "linux" else None
+        self.kills_orphans = True
+        """Whether the workers are killed if this agent is."""
         self._lifelines: dict[int, Lifeline] = {}
         """By process id."""
         self.failure: WorkerFailure | None = None
@@ -275,7 +277,7 @@ class AgentHooks:
         self._diagnosis.running = lambda: _running(workers)
         self._diagnosis.workers.exit_codes = lambda: _exit_codes(workers)
         are_programs = hasattr(workers, "subprocess_handlers")  # not functions: each has a process group
-        if are_programs and sys.platform == "linux":
+        if are_programs and self.kills_orphans and sys.platform == "linux":
             self._release_lifelines(self._lifelines.keys() - pids.values())  # of kept workers that have died since
             self._lifelines |= {pid: Lifeline(pid) for pid in pids.values() if pid not in self._lifelines}
         close = workers.close
