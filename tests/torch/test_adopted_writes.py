@@ -67,10 +67,10 @@ def test_requested_timeout_restarts_a_hung_worker_that_keeps_writing(unchanged):
 
 
 @exhaustive
-@pytest.mark.parametrize(("nodes", "survives"), [("1", True), ("1:2", False)])
-def test_worker_outlives_its_killed_agent_unless_the_job_is_elastic(unchanged, nodes, survives):
+@pytest.mark.parametrize(("adopt", "survives"), [("1", True), ("restarts=1", False)])
+def test_worker_outlives_its_killed_agent_unless_another_round_can_follow(unchanged, adopt, survives):
     (unchanged.folder / "saves.py").write_text(SAVES_AS_ORPHAN)
-    node = unchanged.start(C10D.replace("nnodes 2", f"nnodes {nodes}"), 0, "restarts=1,last_call_timeout=1", program="saves.py")
+    node = unchanged.start("--standalone", 0, adopt, program="saves.py")
     worker = Path("/proc", node.until_said(r"worker (\d+)\n"))
     node.process.kill()
     until(lambda: not (worker / "cwd").exists())

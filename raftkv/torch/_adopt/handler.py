@@ -156,8 +156,8 @@ class AdoptedRendezvous(RaftkvRendezvous):
             self._set_restarts(agent)
             self._protect_stops(agent)
         joined = super().next_rendezvous()
-        if self._hooks is not None:  # torch lets them finish a save, but an elastic job would at once continue beside them
-            self._hooks.kills_orphans = self._launch.min_nodes < self._launch.max_nodes
+        if self._hooks is not None:  # torch lets them finish a save, but a later round could write the same files
+            self._hooks.kills_orphans = self._launch.restarts > 0
         if self._has_started:
             log_line("restarting the workers: the script runs from its top, and must load its own checkpoint")
         self._has_started = True
