@@ -26,6 +26,22 @@ while os.getppid() == agent:
 time.sleep(3)
 print("has saved")
 """
+RECEIVES = """
+import os, sys, time, torch, torch.distributed as dist
+dist.init_process_group("gloo")
+dist.barrier()
+saver, receiver, sender = map(int, sys.argv[1:])
+print("ready")
+if dist.get_rank() == receiver:
+    dist.recv(torch.ones(1), sender)
+if dist.get_rank() == saver:
+    with open("last.pt", "wb", 0) as file:
+        while not os.path.exists("end"):
+            file.write(bytes(4000))
+            time.sleep(0.1)
+    print("has saved")
+time.sleep(999)
+"""
 HANGS_AND_WRITES = """
 import os, sys, threading, time, torch.distributed as dist
 if os.environ["TORCHELASTIC_RESTART_COUNT"] != "0":
@@ -86,6 +102,47 @@ def test_pause_between_two_files_does_not_end_a_save_when_another_agent_is_kille
     saver.until_said("finished writing")
     unchanged.touch("end")
     assert outcome([saver]) == "0/2 saving saved exit 1"
+
+
+def receiving(unchanged, options, ranks):
+    (unchanged.folder / "receives.py").write_text(RECEIVES)
+    nodes = [unchanged.start(f"{C10D} --nnodes 3 {options}", rank, program=f"receives.py {ranks}") for rank in range(3)]
+    for each in nodes:
+        each.until_said("ready")
+    return nodes
+
+
+@exhaustive
+@pytest.mark.timeout(300)
+def test_failure_that_follows_a_killed_agent_does_not_limit_a_save(unchanged):
+    saver, _, sender = receiving(unchanged, "--max-restarts 1", "0 1 2")
+    sender.process.kill()
+    assert not saver.ended_within(40)
+    unchanged.touch("end")
+    saver.until_said("has saved")
+
+
+@exhaustive
+@pytest.mark.timeout(300)
+def test_end_of_the_master_limits_a_save_although_a_third_agent_has_closed_the_job(unchanged):
+    master, saver, _ = receiving(unchanged, "", "1 2 0")
+    master.process.terminate()
+    assert saver.wait() == 1
+
+
+@exhaustive
+def test_restart_of_a_node_with_several_workers_limits_a_save(unchanged):
+    form, work = f"{C10D} --nnodes 2:3 --nproc-per-node 2 --max-restarts 1", "[ -e fail ] && exit; "
+    work += f"case $RANK in 0) {LONG_SAVE};; 2) await fail; exit 1;; *) await never;; esac"
+    nodes = [unchanged.start(form, rank, work=work) for rank in range(3)]
+    for each in nodes:
+        each.until_ran(2)
+    saver, failing, lost = sorted(nodes, key=lambda each: sorted(each.ran()))
+    saver.until_ran(3)
+    lost.process.terminate()
+    saver.until_said("finished writing")
+    unchanged.touch("fail")
+    assert [saver.wait(), failing.wait()] == [0, 0]
 
 
 @exhaustive

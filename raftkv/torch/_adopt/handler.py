@@ -198,23 +198,27 @@ class AdoptedRendezvous(RaftkvRendezvous):
         agent._stop_workers = stop_undisturbed
 
     def _stop_after_writes(self, workers: Any, timeout_s: float) -> None:
-        running, world = self._diagnosis.running, self._membership.joined().value.participant.round
+        world = self._membership.joined().value.participant.round
         has_node_left = self._master_has_ended or self._has_node_left()
         restarts = self._launch.restarts and not self._master_has_ended and not self.is_closed()
         min_s = BEFORE_RESTART_S if restarts else BEFORE_END_S
         # After this, a worker may fail only because a third agent has stopped its peer.
         signals_at = math.inf if world is not None and world.world_size <= 2 else CLOCK.now() + min_s - AGENTS_SKEW_S
+        has_failed = False
 
-        def has_failed() -> bool:
-            return CLOCK.now() < signals_at and any(self._diagnosis.workers.exit_codes().values())
+        def running() -> Mapping[int, int]:
+            nonlocal has_failed
+            pids = self._diagnosis.running()
+            has_failed |= CLOCK.now() < signals_at and any(self._diagnosis.workers.exit_codes().values())
+            return pids
 
         def limit_s() -> float:
-            return self._write_limit.seconds(has_failed=has_failed(), master_has_ended=self._master_has_ended)
+            return self._write_limit.seconds(has_failed=has_failed, master_has_ended=self._master_has_ended)
 
         if restarts and running():  # they may save on SIGTERM
             self._writers.announce()
         wait_for_files(running, min_s, timeout_s, limit_s, self._writers.announce)
-        if restarts and has_failed():
+        if restarts and has_failed:
             self._write_limit.record_failure()
         stop_workers(workers, running, timeout_s, has_node_left=has_node_left)
         self._writers.withdraw()  # torch's wait for a killed process has no limit

@@ -8,7 +8,7 @@ from raftkv.client import Round
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.errors import RaftKVError
 from raftkv.pb import rendezvous as pb
-from raftkv.round_end.compat import end_of
+from raftkv.round_end.compat import end_of, from_sentence
 from raftkv.round_end.record import FAILURES
 from raftkv.torch._adopt.launch import Launch
 from raftkv.torch._adopt.master import REACH_S
@@ -58,7 +58,8 @@ class WriteLimit:
         if self._launch.is_static or (world := self._participant.round) is None:
             return False
         if master_has_ended:  # only an adopted master ends because of a third node
-            return last.token == world.token or end_of(last).node == self._master
+            end = from_sentence(last.reason) if end_of(last).kind == pb.End.CLOSED else end_of(last)  # by another agent
+            return last.token == world.token or end.node == self._master
         with suppress(RaftKVError, TimeoutError):
             return run_on_loop(self._has_node_joined(world))
         return False
@@ -67,6 +68,9 @@ class WriteLimit:
         async with asyncio.timeout(REACH_S):
             restarted = await self._client.get(RESTARTED)
             status = await self._client.rendezvous(self._participant.job).status()  # the cluster does not publish each join
+        end = end_of(status)
+        if end.kind == pb.End.DIED or end.evidence == pb.Evidence.LOST_PEER:  # under torch, a killed agent's workers live on
+            restarted = None
         return (restarted is not None and int(restarted.value) == world.token) or has_newcomer(status, world)
 
 
