@@ -85,7 +85,13 @@ class Pods:
         return running
 
     def member_ids(self):
-        return {each["name"]: each["ID"] for each in json.loads(self.raftkv("member", "list", "-w", "json"))["members"]}
+        """A new member publishes its name in the background, and can be ready before that."""
+        for _ in range(50):
+            members = json.loads(self.raftkv("member", "list", "-w", "json"))["members"]
+            if all("name" in each for each in members):
+                return {each["name"]: each["ID"] for each in members}
+            time.sleep(0.2)
+        raise AssertionError(f"a member has not published its name: {members}")
 
     def wipe(self, pod, process):
         process.kill()
