@@ -8,7 +8,7 @@ from raftkv.client import Round
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.errors import RaftKVError
 from raftkv.pb import rendezvous as pb
-from raftkv.round_end.compat import end_of, from_sentence
+from raftkv.round_end.compat import end_of
 from raftkv.round_end.record import FAILURES
 from raftkv.torch._adopt.launch import Launch
 from raftkv.torch._adopt.master import REACH_S
@@ -29,6 +29,15 @@ class WriteLimit:
         self._client, self._participant, self._launch = agent.client, agent.participant, launch
         self._master: str | None = None
         self._failures = 0
+        self._round_end = pb.End()
+        """Another agent may close the job afterwards, which replaces it in the status."""
+        self._participant.observe(self._on_status)
+
+    def _on_status(self, status: pb.JobStatus) -> None:
+        if status.token:
+            self._round_end = pb.End()
+        elif (end := end_of(status)).kind != pb.End.CLOSED:
+            self._round_end = end
 
     def begin_round(self) -> None:
         with suppress(RaftKVError):
@@ -58,8 +67,7 @@ class WriteLimit:
         if self._launch.is_static or (world := self._participant.round) is None:
             return False
         if master_has_ended:  # only an adopted master ends because of a third node
-            end = from_sentence(last.reason) if end_of(last).kind == pb.End.CLOSED else end_of(last)  # by another agent
-            return last.token == world.token or end.node == self._master
+            return last.token == world.token or self._round_end.node == self._master
         with suppress(RaftKVError, TimeoutError):
             return run_on_loop(self._has_node_joined(world))
         return False
@@ -69,7 +77,7 @@ class WriteLimit:
             restarted = await self._client.get(RESTARTED)
             status = await self._client.rendezvous(self._participant.job).status()  # the cluster does not publish each join
         end = end_of(status)
-        if end.kind == pb.End.DIED or end.evidence == pb.Evidence.LOST_PEER:  # under torch, a killed agent's workers live on
+        if end.kind == pb.End.DIED or end.evidence == pb.Evidence.LOST_PEER:  # adoption itself may have stopped that peer
             restarted = None
         return (restarted is not None and int(restarted.value) == world.token) or has_newcomer(status, world)
 
