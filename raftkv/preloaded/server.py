@@ -1,4 +1,4 @@
-"""The server from which workers are forked. It ends when its standard input does, and then kills them."""
+"""The server from which workers are forked. By default it ends when its standard input does, and then kills them."""
 
 import atexit
 import builtins
@@ -37,6 +37,8 @@ MAX_FOLDER_BYTES = 84
 RECORD = "record"
 DIFFERENCE = "difference"
 """The files beside the socket that the server and its workers write for the agent."""
+KEEP_ORPHANS, CLOSE = b"k", b"c"
+"""The agent's requests on the server's standard input."""
 
 
 class PreloadedServer:
@@ -44,9 +46,17 @@ class PreloadedServer:
 
     If the server ends early, for example because it cannot import a module, workers start without it.
     `checked`: it records its imports, and each worker warns if its own would differ.
+    `kills_orphans`: if false, only `close` kills the workers, and after the end of this process it ends with the last one.
     """
 
-    def __init__(self, modules: Sequence[str], *, checked: bool = False, environment: Mapping[str, str] = os.environ) -> None:
+    def __init__(
+        self,
+        modules: Sequence[str],
+        *,
+        checked: bool = False,
+        environment: Mapping[str, str] = os.environ,
+        kills_orphans: bool = True,
+    ) -> None:
         parent = None if len(tempfile.gettempdirb()) <= MAX_FOLDER_BYTES else "/tmp"  # noqa: S108 (for mkdtemp)
         address = str(
             Path(tempfile.mkdtemp(prefix="raftkv-", dir=parent)) / "socket"
@@ -62,6 +72,8 @@ class PreloadedServer:
                 pass_fds=[descriptor],
                 start_new_session=True,
             )
+        self._kills_orphans = kills_orphans
+        self._request(KEEP_ORPHANS)
         os.environ[ADDRESS] = address
         self.folder = Path(address).parent
         """It ends with the server."""
@@ -94,8 +106,15 @@ class PreloadedServer:
     def close(self) -> None:
         """Ends the server and its workers."""
         os.environ.pop(ADDRESS, None)
+        self._request(CLOSE)
         self._process.communicate()
         shutil.rmtree(self.folder, ignore_errors=True)
+
+    def _request(self, request: bytes) -> None:
+        pipe = self._process.stdin
+        if not self._kills_orphans and pipe is not None and not pipe.closed:
+            with contextlib.suppress(BrokenPipeError):
+                os.write(pipe.fileno(), request)
 
 
 def worker_behind(pid: int) -> int:
@@ -175,6 +194,8 @@ class Server:
 
     def __init__(self, listener: socket.socket) -> None:
         self._listener = listener
+        self._has_agent = True
+        self._keeps_orphans = False
         self._workers: list[ForkedProcess] = []
         self._proxies: dict[socket.socket, int] = {}
         """The workers by the connections to their proxies, which are readable when the proxy was killed."""
@@ -182,7 +203,7 @@ class Server:
         """The first is readable when a worker has ended. conda-forge's Python and kernels before 5.3 lack `pidfd_open`."""
 
     def serve(self) -> Program | None:
-        """Returns None at the end of standard input, and in each worker what it has to run."""
+        """Returns None at the server's end, and in each worker what it has to run."""
         self._wakeup.setblocking(False)
         wakeup = signal.set_wakeup_fd(self._wakeup.fileno())
         handler = signal.signal(signal.SIGCHLD, lambda *_: None)
@@ -194,10 +215,12 @@ class Server:
                 signal.set_wakeup_fd(wakeup)
 
     def _serve(self) -> Program | None:
-        while True:
-            ready = select([sys.stdin, self._listener, self._signals, *self._proxies], [], [], REFRESH_S)[0]
+        while self._has_agent or self._workers:
+            ready = select([*[sys.stdin] * self._has_agent, self._listener, self._signals, *self._proxies], [], [], REFRESH_S)[
+                0
+            ]
             refresh_tree(Path(self._listener.getsockname()).parent)
-            if sys.stdin in ready:
+            if sys.stdin in ready and not self._read_request():
                 for worker in self._workers:
                     os.killpg(worker.pid, signal.SIGKILL)
                 return None
@@ -209,6 +232,14 @@ class Server:
                     self._report_if_ended(worker)
             if self._listener in ready and (program := self._fork(self._listener.accept()[0])) is not None:
                 return program
+        return None
+
+    def _read_request(self) -> bool:
+        """Returns whether the workers go on."""
+        request = os.read(sys.stdin.fileno(), 1)
+        self._has_agent = bool(request)
+        self._keeps_orphans |= request == KEEP_ORPHANS
+        return self._keeps_orphans and request != CLOSE
 
     def _report_if_ended(self, worker: ForkedProcess) -> None:
         ended, status = os.waitpid(worker.pid, os.WNOHANG)

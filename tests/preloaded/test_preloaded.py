@@ -116,8 +116,19 @@ def test_signals_reach_the_worker(start: Start) -> None:
     assert killed.stdout.read() == "", "its output is closed when it has ended"
 
 
-def test_workers_end_with_the_server(start: Start) -> None:
-    server = PreloadedServer([PRELOADED])
+@pytest.mark.parametrize(("options", "code"), [({}, -signal.SIGKILL), ({"kills_orphans": False}, 7)])
+def test_workers_end_with_the_agent_only_by_default(start, options, code):
+    with closing(PreloadedServer([PRELOADED], **options)) as server:
+        worker = waiting(start)
+        server._process.stdin.close()
+        start("-m", "raftkv.preloaded", "program.py").communicate()  # the server has read its input before this request
+        worker.terminate()
+        assert (worker.wait(), server._process.wait()) == (code, 0)
+
+
+@pytest.mark.parametrize("options", [{}, {"kills_orphans": False}])
+def test_workers_end_with_the_server(start: Start, options) -> None:
+    server = PreloadedServer([PRELOADED], **options)
     worker = waiting(start)
     server.close()
     assert worker.wait() == -signal.SIGKILL

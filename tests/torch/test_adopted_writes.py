@@ -2,13 +2,12 @@
 
 import os
 import subprocess
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
+from raftkv._stops.open_files import OpenFiles
 from raftkv.pb import rendezvous as pb
-from raftkv.torch._adopt.open_files import OpenFiles
 from raftkv.torch._adopt.write_limit import has_newcomer
 from tests.embed.leftovers import until
 from tests.torch.adoption import C10D, STATIC, outcome
@@ -17,15 +16,6 @@ from tests.torch.agents import TORCHRUN
 exhaustive = pytest.mark.exhaustive
 LONG_SAVE = "(exec 3>last.pt; note saving; until [ -e end ]; do head -c 70000 /dev/zero >&3; sleep 0.2; done); note saved"
 SAVES_OR_FAILS = f"once || exit 0; if [ $RANK = 0 ]; then {LONG_SAVE}; else await fail; exit 1; fi"
-SAVES_AS_ORPHAN = """
-import os, time
-agent = os.getppid()
-print("worker", os.getpid())
-while os.getppid() == agent:
-    time.sleep(0.1)
-time.sleep(3)
-print("has saved")
-"""
 RECEIVES = """
 import os, sys, time, torch, torch.distributed as dist
 dist.init_process_group("gloo")
@@ -80,17 +70,6 @@ def test_requested_timeout_restarts_a_hung_worker_that_keeps_writing(unchanged):
     both = unchanged.both(STATIC, "restarts=1,standstill_timeout=4", program="hangs.py")
     both[1].until_said("finished writing")
     assert outcome(both) == "exit 0; exit 0"
-
-
-@exhaustive
-@pytest.mark.parametrize(("adopt", "survives"), [("1", True), ("restarts=1", False)])
-def test_worker_outlives_its_killed_agent_unless_another_round_can_follow(unchanged, adopt, survives):
-    (unchanged.folder / "saves.py").write_text(SAVES_AS_ORPHAN)
-    node = unchanged.start("--standalone", 0, adopt, program="saves.py")
-    worker = Path("/proc", node.until_said(r"worker (\d+)\n"))
-    node.process.kill()
-    until(lambda: not (worker / "cwd").exists())
-    assert bool(node.said("has saved")) == survives
 
 
 @exhaustive

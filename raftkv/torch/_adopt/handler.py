@@ -5,6 +5,7 @@ workers start                    they get a replicated store             torch's
 a round ends                     the next one forms                      without restarts, the job fails
 another node's worker fails it   the workers have shutdown_timeout       they go on, as under torch
 the job pauses                   exit code 0                             exit code 1
+an agent is killed               so are its workers                      they go on until another world forms
 the master ends                  -                                       the other agents fail
 """
 # ruff: noqa: SLF001 (torch's agent has no hooks)
@@ -30,6 +31,8 @@ from torch.distributed.elastic.rendezvous import (
     RendezvousStoreInfo,
 )
 
+from raftkv._stops.open_files import wait_for_files
+from raftkv._stops.reaper import Reaper, ReaperOptions
 from raftkv._torch_version import ADOPT
 from raftkv.client import Client, Round
 from raftkv.client.environment import Access
@@ -50,7 +53,7 @@ from raftkv.torch._adopt.exit_barrier import outcome_or_barrier
 from raftkv.torch._adopt.handshake import POLL_S, Adoption, Declined, Handshake, serve_store
 from raftkv.torch._adopt.launch import Launch
 from raftkv.torch._adopt.master import REACH_S, master_ended
-from raftkv.torch._adopt.stops import BEFORE_END_S, BEFORE_RESTART_S, stop_workers, wait_for_files
+from raftkv.torch._adopt.stops import BEFORE_END_S, BEFORE_RESTART_S, stop_workers
 from raftkv.torch._adopt.write_limit import MASTER, WriteLimit
 from raftkv.torch._adopt.writers import Writers
 from raftkv.torch._launch.agent import CLOCK, State
@@ -124,10 +127,12 @@ class AdoptedRendezvous(RaftkvRendezvous):
         super().__init__(launch.on_raftkv(adoption.job, adoption.access.endpoints, adoption.slot), adoption.access)
         self._exits = Exits(self._options, paused_code=1)
         self._diagnosis.has_master_addr = True
+        self._membership.preloading.kills_orphans = False
         self._handshake = handshake
         self._workers_store: TCPStore | None = None
         """On rank 0 of c10d. Under the static backend, the workers use that of the handshake."""
         self._store_address = RendezvousStoreInfo("", 0)
+        self._reaper: Reaper | None = None
         self._restart_count = 0
         self._has_started = False
         self._has_announced_failure = False
@@ -155,9 +160,13 @@ class AdoptedRendezvous(RaftkvRendezvous):
         if self._hooks is None and (agent := calling_agent()) is not None:
             self._set_restarts(agent)
             self._protect_stops(agent)
+            if self._launch.restarts and not self._handshake.is_master:  # otherwise no round follows this agent's end
+                self._reaper = self._attach_reaper(agent)
+        if self._reaper is not None and not self._membership.has_left:
+            self._reaper.start()
         joined = super().next_rendezvous()
-        if self._hooks is not None:  # torch lets them finish a save, but a later round could write the same files
-            self._hooks.kills_orphans = self._launch.restarts > 0
+        if self._hooks is not None:
+            self._hooks.kills_orphans = False
         if self._has_started:
             log_line("restarting the workers: the script runs from its top, and must load its own checkpoint")
         self._has_started = True
@@ -186,6 +195,22 @@ class AdoptedRendezvous(RaftkvRendezvous):
                 agent._remaining_restarts = remaining
 
         agent._start_workers = start_with_common_count
+
+    def _attach_reaper(self, agent: Any) -> Reaper:
+        options, start = self._launch.options, agent._start_workers
+        limit_s = math.inf if options["write_timeout"] is None else options["write_timeout"]
+        reaper = Reaper(self._membership.access, ReaperOptions(self._job, options["ttl"], options["disconnect_grace"], limit_s))
+        self._resources.callback(reaper.close)
+
+        def start_watched(group: Any) -> Any:
+            pids, world = start(group), self._membership.joined().value.participant.round
+            are_programs = hasattr(agent._pcontext, "subprocess_handlers")  # torch ends functions with their agent
+            if are_programs and world is not None and self._hooks is not None:
+                reaper.watch(world.token, pids.values(), self._hooks._shutdown_timeout_s)
+            return pids
+
+        agent._start_workers = start_watched
+        return reaper
 
     def _protect_stops(self, agent: Any) -> None:
         stop = agent._stop_workers

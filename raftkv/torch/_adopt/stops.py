@@ -6,28 +6,19 @@ the shutdown timeout after it. Many scripts take a second signal for an order to
 A worker without a handler may be overwriting its only checkpoint, so no signal is sent while it writes a file.
 """
 
-import math
 import os
 import signal
-import time
-from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
 from torch.distributed.elastic.multiprocessing.api import SignalException
 
-from raftkv.job_account import printable
+from raftkv._stops.open_files import Running, wait_for_exit
 from raftkv.log_line import log_line
-from raftkv.torch._adopt.open_files import OpenFiles
-from raftkv.torch._launch.agent import CLOCK, SHUTDOWN_TIMEOUT_S, STOPPING_POLL_S, signals_deferred
+from raftkv.torch._launch.agent import SHUTDOWN_TIMEOUT_S, signals_deferred
 
 BEFORE_RESTART_S, BEFORE_END_S = 3.0, 10.0
 """For a signal that is on its way here, and for workers that notice the failure themselves to begin a save."""
-WRITE_PAUSE_S = 3.0
-"""Between two files of a save."""
-FILES_POLL_S = 0.25
-Running = Callable[[], Mapping[int, int]]
-"""Returns the ids of the processes that have not ended, by local rank."""
 
 
 def stop_workers(workers: Any, running: Running, shutdown_timeout_s: float, *, has_node_left: bool) -> None:
@@ -42,38 +33,10 @@ def stop_workers(workers: Any, running: Running, shutdown_timeout_s: float, *, h
                 with suppress(ProcessLookupError):
                     send(pid, signal.SIGTERM)
             has_sent = True
-        _wait(running, shutdown_timeout_s if has_node_left else SHUTDOWN_TIMEOUT_S)
+        wait_for_exit(running, shutdown_timeout_s if has_node_left else SHUTDOWN_TIMEOUT_S)
     except SignalException as error:
         if has_sent:
             log_line(f"{error.sigval.name}: the workers are already stopping. Repeat the signal to pass it on")
-            _wait(running, shutdown_timeout_s)
+            wait_for_exit(running, shutdown_timeout_s)
             workers.close(signal.SIGKILL)
         raise
-
-
-def wait_for_files(
-    running: Running, min_s: float, idle_s: float, limit_s: Callable[[], float], on_write: Callable[[], None]
-) -> None:
-    """Returns when the workers have exited, or write no file any more. `limit_s` returns for how long they may go on from now."""
-    files, has_logged = OpenFiles(idle_s), False
-    deadline, limit = CLOCK.now() + min_s, math.inf
-    while running():
-        now = CLOCK.now()
-        if name := files.active(running().values(), now):
-            on_write()
-            limit = min(limit, now + limit_s())
-            deadline = max(deadline, min(now + WRITE_PAUSE_S, limit))
-            if not has_logged:
-                log_line(
-                    f"the workers are stopped when they have finished writing {printable(name)}. write_timeout limits this wait"
-                )
-                has_logged = True
-        if now >= deadline:
-            return
-        _wait(running, FILES_POLL_S)
-
-
-def _wait(running: Running, timeout_s: float) -> None:
-    deadline = CLOCK.now() + timeout_s
-    while running() and CLOCK.now() < deadline:
-        time.sleep(STOPPING_POLL_S)

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+from raftkv._stops.reaper import WRITERS, WRITERS_WITH_AGENT
 from raftkv.client import Round
 from raftkv.client.jobs.participant import channel_of
 from raftkv.client.loop_thread import run_on_loop
@@ -12,8 +13,6 @@ from raftkv.log_line import log_line
 from raftkv.torch._adopt.master import REACH_S
 from raftkv.torch._launch.membership import Agent
 
-WRITERS = "/raftkv/adopt/writers/"
-"""A key for each such node, on its lease."""
 POLL_S = 1.0
 ANSWER_S = 600.0
 """A member that stalls does not show that the writers have finished."""
@@ -24,7 +23,7 @@ class Writers:
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
-        self._key = WRITERS + agent.participant.node
+        self._key = WRITERS_WITH_AGENT + agent.participant.node
         self._has_key = False
         self._may_have_key = False
         self._others_write = False
@@ -47,7 +46,7 @@ class Writers:
         async def extend() -> None:
             while True:
                 await asyncio.sleep(POLL_S)
-                if await self._poll():
+                if await self._poll(WRITERS_WITH_AGENT):  # a killed one does not return
                     self._agent.node._restart_join_timeout()  # noqa: SLF001 (its other names are public)
 
         async def start() -> asyncio.Task[None]:
@@ -60,19 +59,19 @@ class Writers:
             task.get_loop().call_soon_threadsafe(task.cancel)
 
     async def wait(self, world: Round) -> bool:
-        """An elastic world can form without a writer. Returns False if it ends meanwhile."""
-        while await self._poll():
+        """A world can form without a writer if it is elastic, or has replaced a killed agent. Returns False if it ends meanwhile."""
+        while await self._poll(WRITERS):
             await asyncio.sleep(POLL_S)
             if (status := self._agent.participant.status) is None or status.token != world.token:
                 return False
         return True
 
-    async def _poll(self) -> bool:
+    async def _poll(self, prefix: str) -> bool:
         before, self._others_write = self._others_write, False
         with suppress(RaftKVError):
             await self._delete_key()
             self._others_write = (
-                await self._agent.client.range(WRITERS, prefix=True, count_only=True, timeout=ANSWER_S)
+                await self._agent.client.range(prefix, prefix=True, count_only=True, timeout=ANSWER_S)
             ).count > 0
         if self._others_write and not before:
             log_line("waiting for another node to stop its workers")

@@ -65,6 +65,8 @@ class Preloading:
     """Of one agent. `modules`: the option's value."""
 
     def __init__(self, modules: Sequence[str] | None) -> None:
+        self.kills_orphans = True
+        """Whether forked workers are killed if this agent is."""
         self._modules = modules or ()
         self._server: PreloadedServer | None = None
         self._environment: dict[str, str] = {}
@@ -80,7 +82,7 @@ class Preloading:
         if self._modules and self._server is None:
             self._environment = dict(os.environ)
             # Also with an obstacle, because a wrapper may run the proxy itself.
-            self._server = PreloadedServer(self._modules, checked=True)
+            self._server = PreloadedServer(self._modules, checked=True, kills_orphans=self.kills_orphans)
             if agent is not None and not _has_proxy(agent):
                 if obstacle:
                     _log_plain_start(obstacle)
@@ -108,7 +110,9 @@ class Preloading:
         elif changed:
             log_line(f"--rdzv-conf preload: {changed} has changed, so the modules are imported again")
             self._server.close()
-            self._server = PreloadedServer(self._modules, checked=True, environment=self._environment)
+            self._server = PreloadedServer(
+                self._modules, checked=True, environment=self._environment, kills_orphans=self.kills_orphans
+            )
         if self._choice is not None:
             self._choice.choose(self._server)
 

@@ -1,0 +1,132 @@
+"""The workers of a killed agent finish their save, as under torch, and no later round runs beside them."""
+
+import os
+import signal
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from raftkv._stops.reaper import Orphans, Workers
+from raftkv.client.jobs.attempts import process_identity
+from tests.embed.leftovers import until
+from tests.torch.adoption import C10D, STATIC, outcome
+
+exhaustive = pytest.mark.exhaustive
+SAVES = """
+import os, sys, time
+if os.environ["TORCHELASTIC_RESTART_COUNT"] != "0":
+    print("restarted; saved:", os.path.exists("saved"))
+    sys.exit()
+print("worker", os.getpid())
+if os.environ["WORK"] == "save":
+    with open("last.pt", "wb", 0) as file:
+        while not os.path.exists("end"):
+            file.write(bytes(4000))
+            time.sleep(0.1)
+    open("saved", "w").close()
+time.sleep(999)
+"""
+PLAIN = ("restarts=1", "saves.py")
+FORKED = ("restarts=1,preload=ftplib", "-m raftkv.preloaded saves.py")
+
+
+@pytest.fixture
+def nodes(unchanged):
+    (unchanged.folder / "saves.py").write_text(SAVES)
+    return unchanged
+
+
+def worker_of(node):
+    return int(node.until_said(r"worker (\d+)\n"))
+
+
+def is_alive(pid):
+    return Path(f"/proc/{pid}/cwd").exists()
+
+
+def reapers(node):
+    found, job = [], node.job().encode()
+    for file in Path("/proc").glob("[0-9]*/cmdline"):
+        with suppress(OSError):
+            if job in file.read_bytes().partition(b"raftkv._stops.reaper")[2]:
+                found.append(int(file.parent.name))
+    return found
+
+
+def test_neither_a_zombie_nor_another_process_with_the_same_id_is_an_orphan():
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, start_new_session=True) as worker:
+        identities = process_identity(Path(f"/proc/{worker.pid}")), f"{worker.pid}/1"
+        own, other = (Orphans(Workers(1, [(worker.pid, each)], 30, "")) for each in identities)
+        assert (own.running(), other.running()) == ({0: worker.pid}, {})
+        worker.kill()
+        os.waitid(os.P_PID, worker.pid, os.WEXITED | os.WNOWAIT)
+        assert not own.running()
+
+
+@exhaustive
+@pytest.mark.parametrize(("adopt", "program"), [("1", "saves.py"), PLAIN, FORKED])
+def test_orphan_of_the_master_finishes_its_save(nodes, adopt, program):
+    node = nodes.start("--standalone", 0, adopt, "save", program=program)
+    worker = worker_of(node)
+    node.process.kill()
+    nodes.check_clean()
+    nodes.touch("end")
+    until((nodes.folder / "saved").exists, timeout_s=20)
+    assert is_alive(worker)
+
+
+@exhaustive
+@pytest.mark.parametrize(
+    ("form", "adopt", "program", "variables"),
+    [(STATIC, *PLAIN, {}), (STATIC, *FORKED, {}), (C10D, *PLAIN, {"RAFTKV_EMBED_SECRET": "0123456789abcdef" * 4})],
+    ids=["static", "forked", "c10d_with_secret"],
+)
+def test_replacement_starts_after_the_save_and_the_end_of_an_orphan(nodes, form, adopt, program, variables):
+    def start(rank, work=""):
+        return nodes.start(form, rank, adopt, work, program=program, **variables)
+
+    master, lost = start(0), start(1, "save")
+    orphan = worker_of(lost)
+    lost.process.kill()
+    replacement = start(1)
+    until(lambda: lost.said("finished writing"), timeout_s=60)
+    assert not master.ended_within(6)
+    nodes.touch("end")
+    assert [each.until_said(r"saved: (\w+)") for each in (master, replacement)] == ["True", "True"]
+    assert not is_alive(orphan)
+    assert outcome([master, replacement]) == "exit 0; exit 0"
+    until(lambda: not reapers(master), timeout_s=20)
+
+
+@exhaustive
+def test_write_timeout_limits_the_wait_for_an_orphan(nodes):
+    adopt = "restarts=1,write_timeout=0,last_call_timeout=15s"
+    master, lost = nodes.both(f"{C10D} --nnodes 1:2", adopt, "save", program="saves.py")
+    orphan = worker_of(lost)
+    lost.process.kill()
+    assert (master.wait(), is_alive(orphan)) == (0, False)
+
+
+@exhaustive
+def test_orphan_lives_on_and_does_not_delay_the_failure_of_a_job_that_cannot_restart(nodes):
+    master, lost = nodes.both(STATIC, "restarts=1,join_timeout=20s", program="saves.py")
+    orphan = worker_of(lost)
+    assert len(reapers(master)) == 1
+    lost.process.kill()
+    assert (master.wait(), is_alive(orphan)) == (1, True)
+    os.kill(orphan, signal.SIGKILL)
+    until(lambda: not reapers(master), timeout_s=20)
+
+
+@exhaustive
+def test_killed_reaper_ends_no_worker_and_is_replaced_in_the_next_round(nodes):
+    both = nodes.running(STATIC, "restarts=1", "once || { await end; exit; }; await fail; note failing; exit 1")
+    (reaper,) = reapers(both[0])
+    os.kill(reaper, signal.SIGKILL)
+    until(lambda: not reapers(both[0]))
+    nodes.touch("fail")
+    until(lambda: reapers(both[0]), timeout_s=60)
+    nodes.touch("end")
+    assert outcome(both) == "0/2 failing 0/2 exit 0; 1/2 failing 1/2 exit 0"
