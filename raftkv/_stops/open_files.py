@@ -1,6 +1,5 @@
 """Detects from /proc that workers are writing a file, which a signal would truncate. It never accesses the file, which could block."""
 
-import math
 import os
 import re
 import time
@@ -10,8 +9,6 @@ from pathlib import Path
 
 from raftkv.client.jobs.attempts import parent_process
 from raftkv.clock import SystemClock
-from raftkv.job_account import printable
-from raftkv.log_line import log_line
 from raftkv.preloaded.server import worker_behind
 
 PROGRESS_BYTES = 64 << 10
@@ -28,28 +25,6 @@ EXIT_POLL_S = 0.01
 CLOCK = SystemClock()
 Running = Callable[[], Mapping[int, int]]
 """Returns the ids of the processes that have not ended as its values."""
-
-
-def wait_for_files(
-    running: Running, min_s: float, idle_s: float, limit_s: Callable[[], float], on_write: Callable[[], None]
-) -> None:
-    """Returns when the workers have exited, or write no file any more. `limit_s` returns for how long they may go on from now."""
-    files, has_logged = OpenFiles(idle_s), False
-    deadline, limit = CLOCK.now() + min_s, math.inf
-    while running():
-        now = CLOCK.now()
-        if name := files.active(running().values(), now):
-            on_write()
-            limit = min(limit, now + limit_s())
-            deadline = max(deadline, min(now + WRITE_PAUSE_S, limit))
-            if not has_logged:
-                log_line(
-                    f"the workers are stopped when they have finished writing {printable(name)}. write_timeout limits this wait"
-                )
-                has_logged = True
-        if now >= deadline:
-            return
-        wait_for_exit(running, FILES_POLL_S)
 
 
 def wait_for_exit(running: Running, timeout_s: float, poll_s: float = EXIT_POLL_S) -> None:

@@ -15,7 +15,8 @@ from tests.torch.adoption import C10D, STATIC, outcome
 
 exhaustive = pytest.mark.exhaustive
 SAVES = """
-import os, sys, time
+import os, signal, sys, time
+signal.signal(signal.SIGINT, signal.SIG_IGN)
 if os.environ["TORCHELASTIC_RESTART_COUNT"] != "0":
     print("restarted; saved:", os.path.exists("saved"))
     sys.exit()
@@ -27,6 +28,19 @@ if os.environ["WORK"] == "save":
             time.sleep(0.1)
     open("saved", "w").close()
 time.sleep(999)
+"""
+GATHERS = """
+import os, sys, time, torch, torch.distributed as dist
+dist.init_process_group("gloo")
+print("worker", os.getpid())
+with open("last.pt" if os.environ["RANK"] == sys.argv[1] else os.devnull, "wb", 0) as file:
+    ends = torch.zeros(1)
+    while not ends:
+        dist.all_reduce(ends := torch.tensor([float(os.path.exists("end"))]))
+        file.write(bytes(4000))
+        time.sleep(0.1)
+print("has saved")
+dist.destroy_process_group()
 """
 PLAIN = ("restarts=1", "saves.py")
 FORKED = ("restarts=1,preload=ftplib", "-m raftkv.preloaded saves.py")
@@ -80,8 +94,14 @@ def test_orphan_of_the_master_finishes_its_save(nodes, adopt, program):
 @exhaustive
 @pytest.mark.parametrize(
     ("form", "adopt", "program", "variables"),
-    [(STATIC, *PLAIN, {}), (STATIC, *FORKED, {}), (C10D, *PLAIN, {"RAFTKV_EMBED_SECRET": "0123456789abcdef" * 4})],
-    ids=["static", "forked", "c10d_with_secret"],
+    [
+        (STATIC, *PLAIN, {}),
+        (STATIC, *FORKED, {}),
+        (C10D, *PLAIN, {"RAFTKV_EMBED_SECRET": "0123456789abcdef" * 4}),
+        (STATIC, "restarts=1", "--run-path saves.py", {}),
+        (STATIC, "restarts=1", "--start-method fork --run-path saves.py", {}),
+    ],
+    ids=["static", "forked", "c10d_with_secret", "function", "forked_function"],
 )
 def test_replacement_starts_after_the_save_and_the_end_of_an_orphan(nodes, form, adopt, program, variables):
     def start(rank, work=""):
@@ -91,7 +111,9 @@ def test_replacement_starts_after_the_save_and_the_end_of_an_orphan(nodes, form,
     orphan = worker_of(lost)
     lost.process.kill()
     replacement = start(1)
-    until(lambda: lost.said("finished writing"), timeout_s=60)
+    replacement.until_said("waiting for another node")
+    if form == C10D:  # which limits the master's wait, so that the world forms during the save
+        until(lambda: lost.said("finished writing"), timeout_s=60)
     assert not master.ended_within(6)
     nodes.touch("end")
     assert [each.until_said(r"saved: (\w+)") for each in (master, replacement)] == ["True", "True"]
@@ -130,3 +152,35 @@ def test_killed_reaper_ends_no_worker_and_is_replaced_in_the_next_round(nodes):
     until(lambda: reapers(both[0]), timeout_s=60)
     nodes.touch("end")
     assert outcome(both) == "0/2 failing 0/2 exit 0; 1/2 failing 1/2 exit 0"
+
+
+@exhaustive
+@pytest.mark.parametrize(
+    ("adopt", "count", "saver", "lost"), [("1", 2, 1, 1), ("restarts=1", 3, 0, 2), ("restarts=1", 2, 0, 0)]
+)
+def test_save_keeps_the_peers_that_it_needs(nodes, adopt, count, saver, lost):
+    (nodes.folder / "gathers.py").write_text(GATHERS)
+    agents = [nodes.start(f"{STATIC} --nnodes {count}", rank, adopt, program=f"gathers.py {saver}") for rank in range(count)]
+    for each in agents:
+        worker_of(each)
+    agents[lost].process.kill()
+    assert not agents[lost - 1].ended_within(20)
+    nodes.touch("end")
+    until(lambda: agents[saver].said("has saved"), timeout_s=20)
+    if count == 2:
+        assert agents[lost - 1].wait() == 1
+
+
+@exhaustive
+def test_reaper_does_not_hold_up_the_next_launch_at_its_port(nodes):
+    adopt = f"restarts=1,job=job{nodes.port},port={nodes.port + 1}"
+    first = nodes.both(STATIC, adopt, program="saves.py")
+    orphan = worker_of(first[1])
+    (reaper,) = reapers(first[0])
+    for each in first:
+        each.process.kill()
+    nodes.check_clean()
+    second = nodes.running(STATIC, adopt, "once || exit 0; await fail; exit 1")
+    until(lambda: not is_alive(reaper), timeout_s=60)
+    nodes.touch("fail")
+    assert (outcome(second), is_alive(orphan)) == ("0/2 0/2 exit 0; 1/2 1/2 exit 0", True)

@@ -31,8 +31,8 @@ from torch.distributed.elastic.rendezvous import (
     RendezvousStoreInfo,
 )
 
-from raftkv._stops.open_files import wait_for_files
 from raftkv._stops.reaper import Reaper, ReaperOptions
+from raftkv._stops.shared_writes import SharedWrites
 from raftkv._torch_version import ADOPT
 from raftkv.client import Client, Round
 from raftkv.client.environment import Access
@@ -53,7 +53,7 @@ from raftkv.torch._adopt.exit_barrier import outcome_or_barrier
 from raftkv.torch._adopt.handshake import POLL_S, Adoption, Declined, Handshake, serve_store
 from raftkv.torch._adopt.launch import Launch
 from raftkv.torch._adopt.master import REACH_S, master_ended
-from raftkv.torch._adopt.stops import BEFORE_END_S, BEFORE_RESTART_S, stop_workers
+from raftkv.torch._adopt.stops import BEFORE_END_S, BEFORE_RESTART_S, stop_workers, wait_for_files
 from raftkv.torch._adopt.write_limit import MASTER, WriteLimit
 from raftkv.torch._adopt.writers import Writers
 from raftkv.torch._launch.agent import CLOCK, State
@@ -129,6 +129,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         self._diagnosis.has_master_addr = True
         self._membership.preloading.kills_orphans = False
         self._handshake = handshake
+        self._cluster = adoption.cluster
         self._workers_store: TCPStore | None = None
         """On rank 0 of c10d. Under the static backend, the workers use that of the handshake."""
         self._store_address = RendezvousStoreInfo("", 0)
@@ -160,7 +161,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         if self._hooks is None and (agent := calling_agent()) is not None:
             self._set_restarts(agent)
             self._protect_stops(agent)
-            if self._launch.restarts and not self._handshake.is_master:  # otherwise no round follows this agent's end
+            if not self._handshake.is_master:  # whose end is also the member's
                 self._reaper = self._attach_reaper(agent)
         if self._reaper is not None and not self._membership.has_left:
             self._reaper.start()
@@ -173,6 +174,8 @@ class AdoptedRendezvous(RaftkvRendezvous):
         return RendezvousInfo(joined.store, joined.rank, joined.world_size, self._store_address)
 
     def num_nodes_waiting(self) -> int:
+        if self._outlasts_master():
+            return 0
         if self._master_has_ended and not (self._launch.is_static and self._lets_workers_finish()):
             return 1
         return super().num_nodes_waiting()
@@ -199,13 +202,15 @@ class AdoptedRendezvous(RaftkvRendezvous):
     def _attach_reaper(self, agent: Any) -> Reaper:
         options, start = self._launch.options, agent._start_workers
         limit_s = math.inf if options["write_timeout"] is None else options["write_timeout"]
-        reaper = Reaper(self._membership.access, ReaperOptions(self._job, options["ttl"], options["disconnect_grace"], limit_s))
+        reaper = Reaper(
+            self._membership.access,
+            ReaperOptions(self._cluster, self._job, options["ttl"], options["disconnect_grace"], limit_s),
+        )
         self._resources.callback(reaper.close)
 
         def start_watched(group: Any) -> Any:
             pids, world = start(group), self._membership.joined().value.participant.round
-            are_programs = hasattr(agent._pcontext, "subprocess_handlers")  # torch ends functions with their agent
-            if are_programs and world is not None and self._hooks is not None:
+            if world is not None and self._hooks is not None:
                 reaper.watch(world.token, pids.values(), self._hooks._shutdown_timeout_s)
             return pids
 
@@ -242,7 +247,8 @@ class AdoptedRendezvous(RaftkvRendezvous):
 
         if restarts and running():  # they may save on SIGTERM
             self._writers.announce()
-        wait_for_files(running, min_s, timeout_s, limit_s, self._writers.announce)
+        shared = SharedWrites(self._membership.joined().value.client)
+        wait_for_files(running, min_s, timeout_s, limit_s, self._writers.announce, shared=shared)
         if restarts and has_failed:
             self._write_limit.record_failure()
         stop_workers(workers, running, timeout_s, has_node_left=has_node_left)
@@ -329,6 +335,18 @@ class AdoptedRendezvous(RaftkvRendezvous):
             self._has_announced_failure = True
             log_line(f"{printable(status.reason)}. The workers of this node may still finish")
             self._diagnosis.examine(participant)
+        return True
+
+    def _outlasts_master(self) -> bool:
+        """Its orphans may need these workers for a save, which no member can report. Without restarts, the job must fail promptly."""
+        launch, hooks, status = self._launch, self._hooks, self._membership.status
+        if not (self._master_has_ended and launch.is_static and launch.restarts) or launch.options["write_timeout"] is not None:
+            return False
+        if hooks is None or hooks.state is not State.RUNNING or status is None or not status.token:
+            return False
+        if not self._has_announced_failure:
+            self._has_announced_failure = True
+            log_line(f"job {self._job} has lost its master, and cannot restart. The workers of this node may still finish")
         return True
 
     # --- the end

@@ -73,6 +73,7 @@ class Adoption(NamedTuple):
     job: str
     access: Access
     slot: int
+    cluster: str
 
 
 class Declined(Exception):  # noqa: N818 (no error)
@@ -108,7 +109,8 @@ class Handshake:
                 except (RaftKVError, OSError, ImportError, ValueError) as error:
                     self._decline(f"on {self.own.address}: {error}")
                     raise RendezvousConnectionError(f"the master has adopted a launch, but {error}") from None
-                return Adoption(self._offer().job, access, self._slot())
+                offer = self._offer()
+                return Adoption(offer.job, access, self._slot(), offer.cluster)
         except DistError as error:
             reason = str(error).partition("\n")[0]
             raise RendezvousConnectionError(f"no store at {self.launch.host}:{self.launch.port}: {reason}") from None

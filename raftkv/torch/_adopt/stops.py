@@ -6,14 +6,19 @@ the shutdown timeout after it. Many scripts take a second signal for an order to
 A worker without a handler may be overwriting its only checkpoint, so no signal is sent while it writes a file.
 """
 
+import math
 import os
 import signal
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
 from torch.distributed.elastic.multiprocessing.api import SignalException
 
-from raftkv._stops.open_files import Running, wait_for_exit
+from raftkv._stops.open_files import CLOCK, FILES_POLL_S, WRITE_PAUSE_S, OpenFiles, Running, wait_for_exit
+from raftkv._stops.shared_writes import SharedWrites
+from raftkv.client.loop_thread import run_on_loop
+from raftkv.job_account import printable
 from raftkv.log_line import log_line
 from raftkv.torch._launch.agent import SHUTDOWN_TIMEOUT_S, signals_deferred
 
@@ -40,3 +45,33 @@ def stop_workers(workers: Any, running: Running, shutdown_timeout_s: float, *, h
             wait_for_exit(running, shutdown_timeout_s)
             workers.close(signal.SIGKILL)
         raise
+
+
+def wait_for_files(
+    running: Running,
+    min_s: float,
+    idle_s: float,
+    limit_s: Callable[[], float],
+    on_write: Callable[[], None],
+    *,
+    shared: SharedWrites,
+) -> None:
+    """Returns when the workers have exited, or write no file any more. `limit_s` returns for how long they may go on from now."""
+    files, has_logged = OpenFiles(idle_s), False
+    deadline, limit = CLOCK.now() + min_s, math.inf
+    while running():
+        any_node_writes = run_on_loop(shared.exchange())
+        now = CLOCK.now()
+        if name := files.active(running().values(), now):
+            shared.record()
+            on_write()
+        if name or any_node_writes:
+            limit = min(limit, now + limit_s())
+            deadline = max(deadline, min(now + WRITE_PAUSE_S, limit))
+            if not has_logged:
+                what = printable(name) or "on another node"
+                log_line(f"the workers are stopped when they have finished writing {what}. write_timeout limits this wait")
+                has_logged = True
+        if now >= deadline:
+            return
+        wait_for_exit(running, FILES_POLL_S)

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from raftkv._stops.reaper import WRITERS, WRITERS_WITH_AGENT
+from raftkv._stops.shared_writes import WRITERS, WRITERS_WITH_AGENT, has_keys
 from raftkv.client import Round
 from raftkv.client.jobs.participant import channel_of
 from raftkv.client.loop_thread import run_on_loop
@@ -70,11 +70,9 @@ class Writers:
         before, self._others_write = self._others_write, False
         with suppress(RaftKVError):
             await self._delete_key()
-            self._others_write = (
-                await self._agent.client.range(prefix, prefix=True, count_only=True, timeout=ANSWER_S)
-            ).count > 0
+            self._others_write = await has_keys(self._agent.client, prefix, ANSWER_S)
         if self._others_write and not before:
-            log_line("waiting for another node to stop its workers")
+            log_line("waiting for another node to stop its workers. write_timeout limits this wait")
         return self._others_write
 
     async def _delete_key(self) -> None:

@@ -1,0 +1,49 @@
+"""The keys by which the nodes of an adopted launch wait for each other's saves."""
+
+import math
+from contextlib import suppress
+
+from raftkv.client import Client
+from raftkv.clock import SystemClock
+from raftkv.errors import RaftKVError
+
+WRITERS = "/raftkv/adopt/writers/"
+"""A leased key for each node on which workers of an ended round may still write."""
+WRITERS_WITH_AGENT = WRITERS + "agents/"
+WRITERS_WITHOUT_AGENT = WRITERS + "orphans/"
+LAST_WRITE = "/raftkv/adopt/last-write"
+INTERVAL_S = 0.5
+CALL_S = 10.0
+CLOCK = SystemClock()
+
+
+class SharedWrites:
+    """If only an agent was killed, all workers still run, and a save on one node may need the others for its collectives."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._has_written = False
+        self._revision: int | None = None
+        self._exchanged_at = -math.inf
+
+    def record(self) -> None:
+        """A write on this node, for the next `exchange`."""
+        self._has_written = True
+
+    async def exchange(self) -> bool:
+        """Whether there are orphans, and any node has recorded a write since the last exchange."""
+        if CLOCK.now() < self._exchanged_at + INTERVAL_S:
+            return False
+        before, self._exchanged_at = self._revision, CLOCK.now()
+        has_written, self._has_written = self._has_written, False
+        with suppress(RaftKVError):
+            if await has_keys(self._client, WRITERS_WITHOUT_AGENT):
+                if has_written:
+                    await self._client.put(LAST_WRITE, "", timeout=CALL_S)
+                found = await self._client.get(LAST_WRITE, timeout=CALL_S)
+                self._revision = 0 if found is None else found.mod_revision
+        return before not in {None, self._revision}
+
+
+async def has_keys(client: Client, prefix: str, timeout_s: float = CALL_S) -> bool:
+    return (await client.range(prefix, prefix=True, count_only=True, timeout=timeout_s)).count > 0
