@@ -158,13 +158,16 @@ class Reaping:
         """Returns whether to stop the orphans."""
         awaited_at, written_at = math.inf, -math.inf
         while self._orphans.running():
-            with suppress(RaftKVError):
-                if not all(each.name.endswith(f"@{self._options.cluster}") for each in (await self._client.members()).members):
-                    return False
-                await self._keep_key()
-                if awaited_at == math.inf and await self._is_awaited():
-                    log_line("the job restarts: the workers of the killed agent are stopped when they have finished writing")
-                    awaited_at = CLOCK.now()
+            if awaited_at == math.inf:  # afterwards no call may delay the polls
+                with suppress(RaftKVError):
+                    if not await self._is_own_member():
+                        return False
+                    await self._keep_key()
+                    if await self._is_awaited():
+                        log_line(
+                            "the job restarts: the workers of the killed agent are stopped when they have finished writing"
+                        )
+                        awaited_at = CLOCK.now()
             if await self._shared.exchange():
                 written_at = CLOCK.now()
             if self._files.active(self._orphans.running().values(), now := CLOCK.now()):
@@ -175,6 +178,9 @@ class Reaping:
                 return True
             await asyncio.sleep(INTERVAL_S)
         return False
+
+    async def _is_own_member(self) -> bool:
+        return all(each.name.endswith(f"@{self._options.cluster}") for each in (await self._client.members()).members)
 
     async def _keep_key(self) -> None:
         if self._lease is None or not self._lease.alive:

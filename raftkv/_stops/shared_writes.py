@@ -1,5 +1,6 @@
 """The keys by which the nodes of an adopted launch wait for each other's saves."""
 
+import asyncio
 import math
 from contextlib import suppress
 
@@ -25,15 +26,22 @@ class SharedWrites:
         self._has_written = False
         self._revision: int | None = None
         self._exchanged_at = -math.inf
+        self._exchanging: asyncio.Task[bool] | None = None
 
     def record(self) -> None:
         """A write on this node, for the next `exchange`."""
         self._has_written = True
 
     async def exchange(self) -> bool:
-        """Whether there are orphans, and any node has recorded a write since the last exchange."""
-        if CLOCK.now() < self._exchanged_at + INTERVAL_S:
-            return False
+        """Whether there are orphans, and any node has recorded another write. A silent member does not delay the caller's polls."""
+        has_news = False
+        if self._exchanging is not None and self._exchanging.done():
+            has_news, self._exchanging = self._exchanging.result(), None
+        if self._exchanging is None and CLOCK.now() >= self._exchanged_at + INTERVAL_S:
+            self._exchanging = asyncio.get_running_loop().create_task(self._call_member(), name="shared writes")
+        return has_news
+
+    async def _call_member(self) -> bool:
         before, self._exchanged_at = self._revision, CLOCK.now()
         has_written, self._has_written = self._has_written, False
         with suppress(RaftKVError):

@@ -19,15 +19,15 @@ import os, signal, sys, time
 signal.signal(signal.SIGINT, signal.SIG_IGN)
 if os.environ["TORCHELASTIC_RESTART_COUNT"] != "0":
     print("restarted; saved:", os.path.exists("saved"))
-    sys.exit()
-print("worker", os.getpid())
-if os.environ["WORK"] == "save":
-    with open("last.pt", "wb", 0) as file:
-        while not os.path.exists("end"):
-            file.write(bytes(4000))
-            time.sleep(0.1)
-    open("saved", "w").close()
-time.sleep(999)
+else:
+    print("worker", os.getpid())
+    if os.environ["WORK"] == "save":
+        with open("last.pt", "wb", 0) as file:
+            while not os.path.exists("end"):
+                file.write(bytes(4000))
+                time.sleep(0.1)
+        open("saved", "w").close()
+    time.sleep(999)
 """
 GATHERS = """
 import os, sys, time, torch, torch.distributed as dist

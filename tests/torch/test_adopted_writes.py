@@ -1,6 +1,7 @@
 """How an adopted launch stops workers that are writing a file."""
 
 import os
+import signal
 import subprocess
 from types import SimpleNamespace
 
@@ -81,6 +82,20 @@ def test_pause_between_two_files_does_not_end_a_save_when_another_agent_is_kille
     saver.until_said("finished writing")
     unchanged.touch("end")
     assert outcome([saver]) == "0/2 saving saved exit 1"
+
+
+@exhaustive
+def test_silent_member_does_not_end_a_save_of_several_files(unchanged):
+    save = "until [ -e end ]; do i=$((i+1)); sleep 0.7 3>part$i.pt; sleep 1; done; note saved"
+    both = unchanged.running(STATIC, "restarts=1,disconnect_grace=1m", SAVES_OR_FAILS.replace(LONG_SAVE, save))
+    unchanged.touch("fail")
+    both[0].until_said("finished writing")
+    (member,) = unchanged.members()
+    os.kill(member, signal.SIGSTOP)
+    assert not both[0].ended_within(35)
+    os.kill(member, signal.SIGCONT)
+    unchanged.touch("end")
+    assert outcome(both) == "0/2 saved 0/2 exit 0; 1/2 1/2 exit 0"
 
 
 def receiving(unchanged, options, ranks):

@@ -67,7 +67,7 @@ def wait_for_files(
             on_write()
         if name or any_node_writes:
             limit = min(limit, now + limit_s())
-            deadline = max(deadline, min(now + WRITE_PAUSE_S, limit))
+            deadline = max(deadline, min(CLOCK.now() + WRITE_PAUSE_S, limit))  # the calls above may have blocked
             if not has_logged:
                 what = printable(name) or "on another node"
                 log_line(f"the workers are stopped when they have finished writing {what}. write_timeout limits this wait")
