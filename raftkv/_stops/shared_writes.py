@@ -14,7 +14,8 @@ WRITERS_WITH_AGENT = WRITERS + "agents/"
 WRITERS_WITHOUT_AGENT = WRITERS + "orphans/"
 LAST_WRITE = "/raftkv/adopt/last-write"
 INTERVAL_S = 0.5
-CALL_S = 10.0
+STALL_S, CALL_S = 1.0, 60.0
+"""While a call is pending for a time between these, the other nodes may be writing."""
 CLOCK = SystemClock()
 
 
@@ -33,24 +34,26 @@ class SharedWrites:
         self._has_written = True
 
     async def exchange(self) -> bool:
-        """Whether there are orphans, and any node has recorded another write. A silent member does not delay the caller's polls."""
+        """Whether there are orphans, and any node may have written again. A silent member does not delay the caller's polls."""
         has_news = False
         if self._exchanging is not None and self._exchanging.done():
             has_news, self._exchanging = self._exchanging.result(), None
         if self._exchanging is None and CLOCK.now() >= self._exchanged_at + INTERVAL_S:
+            self._exchanged_at = CLOCK.now()
             self._exchanging = asyncio.get_running_loop().create_task(self._call_member(), name="shared writes")
-        return has_news
+        return has_news or (self._revision is not None and CLOCK.now() > self._exchanged_at + STALL_S)
 
     async def _call_member(self) -> bool:
-        before, self._exchanged_at = self._revision, CLOCK.now()
+        before, revision = self._revision, None
         has_written, self._has_written = self._has_written, False
         with suppress(RaftKVError):
             if await has_keys(self._client, WRITERS_WITHOUT_AGENT):
                 if has_written:
                     await self._client.put(LAST_WRITE, "", timeout=CALL_S)
                 found = await self._client.get(LAST_WRITE, timeout=CALL_S)
-                self._revision = 0 if found is None else found.mod_revision
-        return before not in {None, self._revision}
+                revision = 0 if found is None else found.mod_revision
+        self._revision = revision
+        return revision is not None and before not in {None, revision}
 
 
 async def has_keys(client: Client, prefix: str, timeout_s: float = CALL_S) -> bool:

@@ -103,6 +103,7 @@ def test_orphan_of_the_master_finishes_its_save(nodes, adopt, program):
     ],
     ids=["static", "forked", "c10d_with_secret", "function", "forked_function"],
 )
+@pytest.mark.timeout(300)
 def test_replacement_starts_after_the_save_and_the_end_of_an_orphan(nodes, form, adopt, program, variables):
     def start(rank, work=""):
         return nodes.start(form, rank, adopt, work, program=program, **variables)
@@ -158,6 +159,7 @@ def test_killed_reaper_ends_no_worker_and_is_replaced_in_the_next_round(nodes):
 @pytest.mark.parametrize(
     ("adopt", "count", "saver", "lost"), [("1", 2, 1, 1), ("restarts=1", 3, 0, 2), ("restarts=1", 2, 0, 0)]
 )
+@pytest.mark.timeout(300)
 def test_save_keeps_the_peers_that_it_needs(nodes, adopt, count, saver, lost):
     (nodes.folder / "gathers.py").write_text(GATHERS)
     agents = [nodes.start(f"{STATIC} --nnodes {count}", rank, adopt, program=f"gathers.py {saver}") for rank in range(count)]
@@ -165,6 +167,10 @@ def test_save_keeps_the_peers_that_it_needs(nodes, adopt, count, saver, lost):
         worker_of(each)
     agents[lost].process.kill()
     assert not agents[lost - 1].ended_within(20)
+    for member in nodes.members():
+        os.kill(member, signal.SIGSTOP)
+        assert not agents[lost - 1].ended_within(15)
+        os.kill(member, signal.SIGCONT)
     nodes.touch("end")
     until(lambda: agents[saver].said("has saved"), timeout_s=20)
     if count == 2:
