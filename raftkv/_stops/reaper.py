@@ -1,7 +1,8 @@
 """A process that outlives its agent, so that orphaned workers can finish a save, and no later round writes beside them.
 
     event                                              the reaper
-    its input ends while workers run                   puts a key, for which later rounds wait, and reports the orphans' writes
+    a node connects                                    reports whether its workers write, and whether they are orphans
+    its input ends while workers run                   puts a key, for which later rounds wait
     a new world forms, and no agent has a key          waits while any orphans write, and stops its own
     the orphans end, or another launch has the port    exits
 
@@ -13,16 +14,18 @@ import json
 import logging
 import math
 import os
+import resource
 import signal
+import socket
 import subprocess
 import sys
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Iterable, Sequence
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from raftkv._stops.open_files import CLOCK, FILES_POLL_S, WRITE_PAUSE_S, OpenFiles, wait_for_exit
-from raftkv._stops.shared_writes import INTERVAL_S, WRITERS_WITH_AGENT, WRITERS_WITHOUT_AGENT, SharedWrites, has_keys
+from raftkv._stops.shared_writes import Address, Report, SharedWrites
 from raftkv.client import Client
 from raftkv.client.environment import Access
 from raftkv.client.jobs.attempts import process_identity
@@ -31,6 +34,13 @@ from raftkv.client.lease import HeldLease
 from raftkv.errors import RaftKVError
 from raftkv.log_line import log_line
 from raftkv.preloaded import ADDRESS
+
+WRITERS = "/raftkv/adopt/writers/"
+"""A leased key for each node on which workers of an ended round may still write."""
+WRITERS_WITH_AGENT = WRITERS + "agents/"
+WRITERS_WITHOUT_AGENT = WRITERS + "orphans/"
+POLL_S = 1.0
+"""For the member. A write is reported for as long, so that no reader misses it."""
 
 
 class ReaperOptions(NamedTuple):
@@ -48,20 +58,25 @@ class Workers(NamedTuple):
     identities: list[tuple[int, str]]
     shutdown_timeout_s: float
     preloaded_address: str
+    reapers: Sequence[Address] = ()
 
 
 class Reaper:
     """The agent's side. If the process cannot run, orphans live on as under torch."""
 
     def __init__(self, access: Access, options: ReaperOptions) -> None:
+        self.port = 0
+        """For its reports. It changes with the process."""
         self._options = options
         self._environment = os.environ | access.environment()
         self._process: subprocess.Popen[bytes] | None = None
         os.register_at_fork(after_in_child=self._close_input)
 
-    def watch(self, token: int, pids: Iterable[int], shutdown_timeout_s: float) -> None:
+    def watch(self, token: int, pids: Iterable[int], shutdown_timeout_s: float, reapers: Sequence[Address]) -> None:
         """Replaces the workers of the last call."""
-        workers = Workers(token, [(pid, _identity(pid)) for pid in pids], shutdown_timeout_s, os.environ.get(ADDRESS, ""))
+        workers = Workers(
+            token, [(pid, _identity(pid)) for pid in pids], shutdown_timeout_s, os.environ.get(ADDRESS, ""), reapers
+        )
         if self._process is not None and self._process.stdin is not None:
             with suppress(BrokenPipeError):
                 self._process.stdin.write(f"{json.dumps(workers)}\n".encode())
@@ -79,14 +94,19 @@ class Reaper:
         self.close()
         before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # inherited, against a scheduler's signals
         try:
-            self._process = subprocess.Popen(  # noqa: S603 (this module)
-                [sys.executable, "-P", "-m", __name__, json.dumps(self._options)],
-                bufsize=0,
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                env=self._environment,
-                start_new_session=True,
-            )
+            has_ipv6 = socket.has_dualstack_ipv6()
+            family = socket.AF_INET6 if has_ipv6 else socket.AF_INET
+            with socket.create_server(("", 0), family=family, dualstack_ipv6=has_ipv6) as listener:
+                self.port = listener.getsockname()[1]
+                self._process = subprocess.Popen(  # noqa: S603 (this module)
+                    [sys.executable, "-P", "-m", __name__, json.dumps(self._options), str(listener.fileno())],
+                    bufsize=0,
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    env=self._environment,
+                    pass_fds=[listener.fileno()],
+                    start_new_session=True,
+                )
         except OSError as error:
             log_line(f"WARNING: if this agent is killed, its workers are not stopped before a restart: {error}")
         finally:
@@ -100,8 +120,8 @@ class Reaper:
             self._process.stdin.close()
 
 
-class Orphans:
-    """The workers that have outlived their agent, with the process groups that they lead. A function has the agent's group."""
+class WorkerProcesses:
+    """The workers that still run, with the process groups that they lead. A function has the agent's group."""
 
     def __init__(self, workers: Workers) -> None:
         self._ids = {pid for pid, identity in workers.identities if identity and identity == _identity(pid)}
@@ -138,46 +158,77 @@ def _identity(pid: int) -> str:
 
 
 class Reaping:
-    """The reaper's side, after the end of the agent."""
+    """The reaper's side."""
 
-    def __init__(self, client: Client, options: ReaperOptions, workers: Workers) -> None:
-        self._client, self._options, self._token = client, options, workers.token
-        self._orphans = Orphans(workers)
-        self._files = OpenFiles(workers.shutdown_timeout_s)
-        self._shared = SharedWrites(client)
+    def __init__(self, client: Client, options: ReaperOptions) -> None:
+        self._client, self._options = client, options
+        self._workers = Workers(0, [], 0, "")
+        self._has_agent = True
+        self._readers = 0
+        self._written_at = -math.inf
         self._lease: HeldLease | None = None
 
-    async def run(self) -> None:
+    async def run(self, listener: socket.socket) -> None:
+        server = await asyncio.start_server(self._report, sock=listener, backlog=socket.SOMAXCONN)
+        polling = asyncio.get_running_loop().create_task(self._poll_files(), name="poll of files")
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            self._workers = Workers(*json.loads(line))
+            if self._workers.preloaded_address:
+                os.environ[ADDRESS] = self._workers.preloaded_address
+        self._has_agent = False
+        orphans = WorkerProcesses(self._workers)
         async with self._client:
-            if await self._wait():
-                await asyncio.to_thread(self._orphans.stop)
+            if await self._wait_for_world(orphans):
+                log_line("the job restarts: the workers of the killed agent are stopped when they have finished writing")
+                await self._wait_for_files(orphans)
+                await asyncio.to_thread(orphans.stop)
             if self._lease is not None:
                 await self._lease.close()
+        polling.cancel()
+        server.close()
 
-    async def _wait(self) -> bool:
-        """Returns whether to stop the orphans."""
-        awaited_at, written_at = math.inf, -math.inf
-        while self._orphans.running():
-            if awaited_at == math.inf:  # afterwards no call may delay the polls
-                with suppress(RaftKVError):
-                    if not await self._is_own_member():
-                        return False
-                    await self._keep_key()
-                    if await self._is_awaited():
-                        log_line(
-                            "the job restarts: the workers of the killed agent are stopped when they have finished writing"
-                        )
-                        awaited_at = CLOCK.now()
-            if await self._shared.exchange():
-                written_at = CLOCK.now()
-            if self._files.active(self._orphans.running().values(), now := CLOCK.now()):
-                self._shared.record()
-                written_at = now
-            limit = awaited_at + self._options.write_timeout_s
-            if now >= max(awaited_at + WRITE_PAUSE_S, min(written_at + WRITE_PAUSE_S, limit)):
-                return True
-            await asyncio.sleep(INTERVAL_S)
+    async def _poll_files(self) -> None:
+        while True:
+            await asyncio.sleep(FILES_POLL_S)
+            workers = self._workers
+            if self._readers or not self._has_agent:
+                files, processes = OpenFiles(workers.shutdown_timeout_s), WorkerProcesses(workers)
+                while workers is self._workers and (self._readers or not self._has_agent):
+                    if files.active(processes.running().values(), CLOCK.now()):
+                        self._written_at = CLOCK.now()
+                    await asyncio.sleep(FILES_POLL_S)
+
+    async def _report(self, _reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._readers += 1
+        with closing(writer), suppress(OSError, asyncio.CancelledError):  # Python 3.11 would log the cancellation
+            while True:
+                await asyncio.sleep(FILES_POLL_S)
+                writer.write(Report(not self._has_agent, self._is_writing()).line(self._options.cluster))
+                await writer.drain()
+        self._readers -= 1
+
+    def _is_writing(self) -> bool:
+        return CLOCK.now() < self._written_at + POLL_S
+
+    async def _wait_for_world(self, orphans: WorkerProcesses) -> bool:
+        """Returns whether one waits for the end of the orphans."""
+        while orphans.running():
+            with suppress(RaftKVError):
+                if not await self._is_own_member():
+                    break
+                await self._keep_key()
+                if await self._is_awaited():
+                    return True
+            await asyncio.sleep(POLL_S)
         return False
+
+    async def _wait_for_files(self, orphans: WorkerProcesses) -> None:
+        deadline, limit = CLOCK.now() + WRITE_PAUSE_S, CLOCK.now() + self._options.write_timeout_s
+        with closing(SharedWrites(self._options.cluster, self._workers.reapers)) as shared:
+            while orphans.running() and CLOCK.now() < deadline:
+                await asyncio.sleep(FILES_POLL_S)
+                if await shared.active() or self._is_writing():
+                    deadline = max(deadline, min(CLOCK.now() + WRITE_PAUSE_S, limit))
 
     async def _is_own_member(self) -> bool:
         return all(each.name.endswith(f"@{self._options.cluster}") for each in (await self._client.members()).members)
@@ -191,19 +242,21 @@ class Reaping:
 
     async def _is_awaited(self) -> bool:
         status = await self._client.rendezvous(self._options.job).status()
-        return status.token > self._token and not await has_keys(self._client, WRITERS_WITH_AGENT)
+        return status.token > self._workers.token and not await has_keys(self._client, WRITERS_WITH_AGENT)
+
+
+async def has_keys(client: Client, prefix: str, timeout_s: float | None = None) -> bool:
+    return (await client.range(prefix, prefix=True, count_only=True, timeout=timeout_s)).count > 0
 
 
 def _main() -> None:
     logging.disable(logging.WARNING)  # the member may end before the orphans
-    client, workers = Client(wait_for_ready=False), None
+    with suppress(ValueError, OSError):  # each node connects
+        most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    reaping = Reaping(Client(wait_for_ready=False), ReaperOptions(*json.loads(sys.argv[1])))
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # ends the wait of `Reaper.start`
-    for line in sys.stdin:
-        workers = Workers(*json.loads(line))
-    if workers is not None:
-        if workers.preloaded_address:
-            os.environ[ADDRESS] = workers.preloaded_address
-        asyncio.run(Reaping(client, ReaperOptions(*json.loads(sys.argv[1])), workers).run())
+    asyncio.run(reaping.run(socket.socket(fileno=int(sys.argv[2]))))
 
 
 if __name__ == "__main__":

@@ -1,60 +1,57 @@
-"""The keys by which the nodes of an adopted launch wait for each other's saves."""
+"""If only an agent was killed, all workers still run, and a save on one node may need the others for its collectives.
+
+So each reaper reports on its workers, in a line for each poll. It uses a port of its own, because the member ends with the master's agent.
+"""
 
 import asyncio
-import math
-from contextlib import suppress
+import resource
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from typing import NamedTuple
 
-from raftkv.client import Client
-from raftkv.clock import SystemClock
-from raftkv.errors import RaftKVError
+SILENCE_S = 60.0
+"""For which the last report of a paused node holds."""
+Address = tuple[str, int]
 
-WRITERS = "/raftkv/adopt/writers/"
-"""A leased key for each node on which workers of an ended round may still write."""
-WRITERS_WITH_AGENT = WRITERS + "agents/"
-WRITERS_WITHOUT_AGENT = WRITERS + "orphans/"
-LAST_WRITE = "/raftkv/adopt/last-write"
-INTERVAL_S = 0.5
-STALL_S, CALL_S = 1.0, 60.0
-"""While a call is pending for a time between these, the other nodes may be writing."""
-CLOCK = SystemClock()
+
+class Report(NamedTuple):
+    has_orphans: bool
+    is_writing: bool
+
+    def line(self, cluster: str) -> bytes:
+        return f"{cluster} {self.has_orphans:d} {self.is_writing:d}\n".encode()
 
 
 class SharedWrites:
-    """If only an agent was killed, all workers still run, and a save on one node may need the others for its collectives."""
+    """Reads the reports of the launch `cluster`, from the first call of `active` until `close`."""
 
-    def __init__(self, client: Client) -> None:
-        self._client = client
-        self._has_written = False
-        self._revision: int | None = None
-        self._exchanged_at = -math.inf
-        self._exchanging: asyncio.Task[bool] | None = None
+    def __init__(self, cluster: str, reapers: Sequence[Address]) -> None:
+        reports = [Report(orphans, writing) for orphans in (False, True) for writing in (False, True)]
+        self._valid = {each.line(cluster): each for each in reports}
+        self._reapers = reapers[: resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2]  # the caller needs descriptors for /proc
+        self._reports: dict[Address, Report] = {}
+        self._tasks: list[asyncio.Task[None]] = []
 
-    def record(self) -> None:
-        """A write on this node, for the next `exchange`."""
-        self._has_written = True
+    async def active(self) -> bool:
+        """Whether there are orphans, and any node may be writing. It never waits."""
+        if not self._tasks:
+            loop = asyncio.get_running_loop()
+            self._tasks = [loop.create_task(self._read(*each), name="reports of a reaper") for each in self._reapers]
+        reports = self._reports.values()
+        return any(each.has_orphans for each in reports) and any(each.is_writing for each in reports)
 
-    async def exchange(self) -> bool:
-        """Whether there are orphans, and any node may have written again. A silent member does not delay the caller's polls."""
-        has_news = False
-        if self._exchanging is not None and self._exchanging.done():
-            has_news, self._exchanging = self._exchanging.result(), None
-        if self._exchanging is None and CLOCK.now() >= self._exchanged_at + INTERVAL_S:
-            self._exchanged_at = CLOCK.now()
-            self._exchanging = asyncio.get_running_loop().create_task(self._call_member(), name="shared writes")
-        return has_news or (self._revision is not None and CLOCK.now() > self._exchanged_at + STALL_S)
+    def close(self) -> None:
+        """On any thread."""
+        for task in self._tasks:
+            task.get_loop().call_soon_threadsafe(task.cancel)
 
-    async def _call_member(self) -> bool:
-        before, revision = self._revision, None
-        has_written, self._has_written = self._has_written, False
-        with suppress(RaftKVError):
-            if await has_keys(self._client, WRITERS_WITHOUT_AGENT):
-                if has_written:
-                    await self._client.put(LAST_WRITE, "", timeout=CALL_S)
-                found = await self._client.get(LAST_WRITE, timeout=CALL_S)
-                revision = 0 if found is None else found.mod_revision
-        self._revision = revision
-        return revision is not None and before not in {None, revision}
-
-
-async def has_keys(client: Client, prefix: str, timeout_s: float = CALL_S) -> bool:
-    return (await client.range(prefix, prefix=True, count_only=True, timeout=timeout_s)).count > 0
+    async def _read(self, host: str, port: int) -> None:
+        with suppress(OSError, ValueError):  # also a timeout, and another server's long line
+            reader, writer = await asyncio.open_connection(host, port)
+            with closing(writer):
+                report: Report | None = Report(has_orphans=False, is_writing=True)  # unknown
+                while report is not None:
+                    self._reports[host, port] = report
+                    async with asyncio.timeout(SILENCE_S):
+                        report = self._valid.get(await reader.readline())
+        self._reports.pop((host, port), None)

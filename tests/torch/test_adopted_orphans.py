@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv._stops.reaper import Orphans, Workers
+from raftkv._stops.reaper import WorkerProcesses, Workers
 from raftkv.client.jobs.attempts import process_identity
 from tests.embed.leftovers import until
 from tests.torch.adoption import C10D, STATIC, outcome
@@ -72,7 +72,7 @@ def reapers(node):
 def test_neither_a_zombie_nor_another_process_with_the_same_id_is_an_orphan():
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, start_new_session=True) as worker:
         identities = process_identity(Path(f"/proc/{worker.pid}")), f"{worker.pid}/1"
-        own, other = (Orphans(Workers(1, [(worker.pid, each)], 30, "")) for each in identities)
+        own, other = (WorkerProcesses(Workers(1, [(worker.pid, each)], 30, "")) for each in identities)
         assert (own.running(), other.running()) == ({0: worker.pid}, {})
         worker.kill()
         os.waitid(os.P_PID, worker.pid, os.WEXITED | os.WNOWAIT)
@@ -136,7 +136,7 @@ def test_write_timeout_limits_the_wait_for_an_orphan(nodes):
 def test_orphan_lives_on_and_does_not_delay_the_failure_of_a_job_that_cannot_restart(nodes):
     master, lost = nodes.both(STATIC, "restarts=1,join_timeout=20s", program="saves.py")
     orphan = worker_of(lost)
-    assert len(reapers(master)) == 1
+    assert len(reapers(master)) == 2
     lost.process.kill()
     assert (master.wait(), is_alive(orphan)) == (1, True)
     os.kill(orphan, signal.SIGKILL)
@@ -146,8 +146,8 @@ def test_orphan_lives_on_and_does_not_delay_the_failure_of_a_job_that_cannot_res
 @exhaustive
 def test_killed_reaper_ends_no_worker_and_is_replaced_in_the_next_round(nodes):
     both = nodes.running(STATIC, "restarts=1", "once || { await end; exit; }; await fail; note failing; exit 1")
-    (reaper,) = reapers(both[0])
-    os.kill(reaper, signal.SIGKILL)
+    for reaper in reapers(both[0]):
+        os.kill(reaper, signal.SIGKILL)
     until(lambda: not reapers(both[0]))
     nodes.touch("fail")
     until(lambda: reapers(both[0]), timeout_s=60)
@@ -157,7 +157,7 @@ def test_killed_reaper_ends_no_worker_and_is_replaced_in_the_next_round(nodes):
 
 @exhaustive
 @pytest.mark.parametrize(
-    ("adopt", "count", "saver", "lost"), [("1", 2, 1, 1), ("restarts=1", 3, 0, 2), ("restarts=1", 2, 0, 0)]
+    ("adopt", "count", "saver", "lost"), [("1", 2, 1, 1), ("restarts=1", 3, 0, 2), ("restarts=1", 2, 0, 0), ("1", 3, 1, 0)]
 )
 @pytest.mark.timeout(300)
 def test_save_keeps_the_peers_that_it_needs(nodes, adopt, count, saver, lost):
@@ -167,10 +167,12 @@ def test_save_keeps_the_peers_that_it_needs(nodes, adopt, count, saver, lost):
         worker_of(each)
     agents[lost].process.kill()
     assert not agents[lost - 1].ended_within(20)
-    for member in nodes.members():
-        os.kill(member, signal.SIGSTOP)
-        assert not agents[lost - 1].ended_within(15)
-        os.kill(member, signal.SIGCONT)
+    paused = [*nodes.members(), *([] if saver == lost else [agents[saver].pid])]
+    for pid in paused:
+        os.kill(pid, signal.SIGSTOP)
+    assert not agents[lost - 1].ended_within(15)
+    for pid in paused:
+        os.kill(pid, signal.SIGCONT)
     nodes.touch("end")
     until(lambda: agents[saver].said("has saved"), timeout_s=20)
     if count == 2:
@@ -182,11 +184,11 @@ def test_reaper_does_not_hold_up_the_next_launch_at_its_port(nodes):
     adopt = f"restarts=1,job=job{nodes.port},port={nodes.port + 1}"
     first = nodes.both(STATIC, adopt, program="saves.py")
     orphan = worker_of(first[1])
-    (reaper,) = reapers(first[0])
+    old = reapers(first[0])
     for each in first:
         each.process.kill()
     nodes.check_clean()
     second = nodes.running(STATIC, adopt, "once || exit 0; await fail; exit 1")
-    until(lambda: not is_alive(reaper), timeout_s=60)
+    until(lambda: not any(map(is_alive, old)), timeout_s=60)
     nodes.touch("fail")
     assert (outcome(second), is_alive(orphan)) == ("0/2 0/2 exit 0; 1/2 1/2 exit 0", True)

@@ -11,12 +11,13 @@ the master ends                  -                                       the oth
 # ruff: noqa: SLF001 (torch's agent has no hooks)
 
 import asyncio
+import json
 import math
 import os
 import shlex
 import signal
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Any, NoReturn
@@ -32,10 +33,11 @@ from torch.distributed.elastic.rendezvous import (
 )
 
 from raftkv._stops.reaper import Reaper, ReaperOptions
-from raftkv._stops.shared_writes import SharedWrites
+from raftkv._stops.shared_writes import Address, SharedWrites
 from raftkv._torch_version import ADOPT
 from raftkv.client import Client, Round
 from raftkv.client.environment import Access
+from raftkv.client.jobs.address import address_towards
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.attempts import process_identity
 from raftkv.client.jobs.participant import DEFAULT_TTL_S, Participant, channel_of
@@ -65,7 +67,7 @@ from raftkv.torch._libraries import TORCH
 from raftkv.torch.store import Store
 
 AGENTS = "/raftkv/adopt/agents/"
-"""A key for each agent, on its lease."""
+"""A key for each agent, on its lease. The value has the host and the port of its reaper, and whether it is the master."""
 STORE_ADDRESS = "raftkv/adopt/store"
 LINGER_S = 5.0
 """Seconds for which the master's member stays up after a failure. A scheduler may wait for this agent's exit to end the other nodes."""
@@ -134,6 +136,8 @@ class AdoptedRendezvous(RaftkvRendezvous):
         """On rank 0 of c10d. Under the static backend, the workers use that of the handshake."""
         self._store_address = RendezvousStoreInfo("", 0)
         self._reaper: Reaper | None = None
+        self._reaper_host = _own_host(handshake, adoption.access)
+        self._reapers: list[Address] = []
         self._restart_count = 0
         self._has_started = False
         self._has_announced_failure = False
@@ -161,7 +165,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         if self._hooks is None and (agent := calling_agent()) is not None:
             self._set_restarts(agent)
             self._protect_stops(agent)
-            if not self._handshake.is_master:  # whose end is also the member's
+            if self._launch.max_nodes > 1:
                 self._reaper = self._attach_reaper(agent)
         if self._reaper is not None and not self._membership.has_left:
             self._reaper.start()
@@ -174,8 +178,6 @@ class AdoptedRendezvous(RaftkvRendezvous):
         return RendezvousInfo(joined.store, joined.rank, joined.world_size, self._store_address)
 
     def num_nodes_waiting(self) -> int:
-        if self._outlasts_master():
-            return 0
         if self._master_has_ended and not (self._launch.is_static and self._lets_workers_finish()):
             return 1
         return super().num_nodes_waiting()
@@ -211,7 +213,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         def start_watched(group: Any) -> Any:
             pids, world = start(group), self._membership.joined().value.participant.round
             if world is not None and self._hooks is not None:
-                reaper.watch(world.token, pids.values(), self._hooks._shutdown_timeout_s)
+                reaper.watch(world.token, pids.values(), self._hooks._shutdown_timeout_s, self._reapers)
             return pids
 
         agent._start_workers = start_watched
@@ -247,8 +249,9 @@ class AdoptedRendezvous(RaftkvRendezvous):
 
         if restarts and running():  # they may save on SIGTERM
             self._writers.announce()
-        shared = SharedWrites(self._membership.joined().value.client)
-        wait_for_files(running, min_s, timeout_s, limit_s, self._writers.announce, shared=shared)
+        is_world_broken = end_of(self._membership.status or pb.JobStatus()).kind in FAILURES and not self._master_has_ended
+        with closing(SharedWrites(self._cluster, [] if is_world_broken else self._reapers)) as shared:
+            wait_for_files(running, min_s, timeout_s, limit_s, self._writers.announce, shared=shared)
         if restarts and has_failed:
             self._write_limit.record_failure()
         stop_workers(workers, running, timeout_s, has_node_left=has_node_left)
@@ -304,6 +307,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         self._store_address = RendezvousStoreInfo(host, int(port))
         self._restart_count = world.number - 1
         self._write_limit.begin_round()
+        run_on_loop(self._find_reapers(self._membership.joined().value.client))
         return super()._prepare_round(store, world, participant)
 
     def _workers_environment(self, world: Round) -> dict[str, str]:
@@ -335,18 +339,6 @@ class AdoptedRendezvous(RaftkvRendezvous):
             self._has_announced_failure = True
             log_line(f"{printable(status.reason)}. The workers of this node may still finish")
             self._diagnosis.examine(participant)
-        return True
-
-    def _outlasts_master(self) -> bool:
-        """Its orphans may need these workers for a save, which no member can report. Without restarts, the job must fail promptly."""
-        launch, hooks, status = self._launch, self._hooks, self._membership.status
-        if not (self._master_has_ended and launch.is_static and launch.restarts) or launch.options["write_timeout"] is not None:
-            return False
-        if hooks is None or hooks.state is not State.RUNNING or status is None or not status.token:
-            return False
-        if not self._has_announced_failure:
-            self._has_announced_failure = True
-            log_line(f"job {self._job} has lost its master, and cannot restart. The workers of this node may still finish")
         return True
 
     # --- the end
@@ -391,10 +383,19 @@ class AdoptedRendezvous(RaftkvRendezvous):
                 self._watch_master(client, participant), name="watch of the master"
             )
             self._resources.callback(lambda: task.get_loop().call_soon_threadsafe(task.cancel))
+        reaper = [self._reaper_host, 0 if self._reaper is None else self._reaper.port, self._handshake.is_master]
         with suppress(RaftKVError):
-            await client.put(AGENTS + participant.node, "", lease=channel.lease_id, timeout=REACH_S)
+            await client.put(AGENTS + participant.node, json.dumps(reaper), lease=channel.lease_id, timeout=REACH_S)
             if self._handshake.is_master:
                 await client.put(MASTER, participant.node, timeout=REACH_S)
+
+    async def _find_reapers(self, client: Client) -> None:
+        """The master's own address may be a loopback one, and the command's may forward only some ports."""
+        with suppress(RaftKVError):
+            agents = [json.loads(each.value) for each in (await client.range(AGENTS, prefix=True, timeout=REACH_S)).kvs]
+            found = {(host, port) for host, port, _ in agents}
+            found |= {(self._launch.host, port) for _, port, is_master in agents if is_master}
+            self._reapers = [(host, port) for host, port in found if port]
 
     async def _watch_master(self, client: Client, participant: Participant) -> None:
         """Ends all waits for the member when the master has ended."""
@@ -424,6 +425,13 @@ async def _fail_job(client: Client, participant: Participant, reason: str) -> No
         async with asyncio.timeout(REACH_S):
             await client.rendezvous(participant.job).close(reason, outcome=pb.FAILED)
             await participant.until(lambda status: status.phase == pb.CLOSED)
+
+
+def _own_host(handshake: Handshake, access: Access) -> str:
+    """Under the static backend, the other nodes need not know this node's name."""
+    if handshake.launch.command.local_addr or handshake.is_master:
+        return handshake.own.address
+    return address_towards([parse_endpoint(access.endpoints, tls=False)]) or handshake.own.address
 
 
 def _announcement(launch: Launch, adoption: Adoption) -> str:

@@ -60,10 +60,9 @@ def wait_for_files(
     files, has_logged = OpenFiles(idle_s), False
     deadline, limit = CLOCK.now() + min_s, math.inf
     while running():
-        any_node_writes = run_on_loop(shared.exchange())
+        any_node_writes = run_on_loop(shared.active())
         now = CLOCK.now()
         if name := files.active(running().values(), now):
-            shared.record()
             on_write()
         if name or any_node_writes:
             limit = min(limit, now + limit_s())

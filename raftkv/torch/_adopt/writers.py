@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from raftkv._stops.shared_writes import WRITERS, WRITERS_WITH_AGENT, has_keys
+from raftkv._stops.reaper import WRITERS, WRITERS_WITH_AGENT, has_keys
 from raftkv.client import Round
 from raftkv.client.jobs.participant import channel_of
 from raftkv.client.loop_thread import run_on_loop
