@@ -223,12 +223,12 @@ class Reaping:
         return False
 
     async def _wait_for_files(self, orphans: WorkerProcesses) -> None:
-        deadline, limit = CLOCK.now() + WRITE_PAUSE_S, CLOCK.now() + self._options.write_timeout_s
+        """Adds up its sleeps, because the clock also runs while the whole job is suspended."""
+        quiet_s, limit = 0.0, CLOCK.now() + max(self._options.write_timeout_s, WRITE_PAUSE_S)
         with closing(SharedWrites(self._options.cluster, self._workers.reapers)) as shared:
-            while orphans.running() and CLOCK.now() < deadline:
+            while orphans.running() and quiet_s < WRITE_PAUSE_S and CLOCK.now() < limit:
                 await asyncio.sleep(FILES_POLL_S)
-                if await shared.active() or self._is_writing():
-                    deadline = max(deadline, min(CLOCK.now() + WRITE_PAUSE_S, limit))
+                quiet_s = 0.0 if await shared.active() or self._is_writing() else quiet_s + FILES_POLL_S
 
     async def _is_own_member(self) -> bool:
         return all(each.name.endswith(f"@{self._options.cluster}") for each in (await self._client.members()).members)

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 SILENCE_S = 60.0
 """For which the last report of a paused node holds."""
+PROBE_S = 3.0
 Address = tuple[str, int]
 
 
@@ -23,22 +24,28 @@ class Report(NamedTuple):
 
 
 class SharedWrites:
-    """Reads the reports of the launch `cluster`, from the first call of `active` until `close`."""
+    """Reads the reports of the launch `cluster`, from the first call of `active` until `close`.
 
-    def __init__(self, cluster: str, reapers: Sequence[Address]) -> None:
+    `has_lost_agent`: its orphans may have sent their part of a save, and exited already.
+    """
+
+    def __init__(self, cluster: str, reapers: Sequence[Address], *, has_lost_agent: bool = False) -> None:
         reports = [Report(orphans, writing) for orphans in (False, True) for writing in (False, True)]
         self._valid = {each.line(cluster): each for each in reports}
         self._reapers = reapers[: resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2]  # the caller needs descriptors for /proc
-        self._reports: dict[Address, Report] = {}
+        self._reports: dict[Address, Report | None] = {}
+        """None until the first one."""
+        self._has_lost_agent = has_lost_agent
         self._tasks: list[asyncio.Task[None]] = []
 
     async def active(self) -> bool:
-        """Whether there are orphans, and any node may be writing. It never waits."""
+        """Whether an agent was lost, and any node may be writing. It never waits."""
         if not self._tasks:
             loop = asyncio.get_running_loop()
             self._tasks = [loop.create_task(self._read(*each), name="reports of a reaper") for each in self._reapers]
-        reports = self._reports.values()
-        return any(each.has_orphans for each in reports) and any(each.is_writing for each in reports)
+        has_orphans = any(each is not None and each.has_orphans for each in self._reports.values())
+        self._has_lost_agent |= has_orphans
+        return self._has_lost_agent and any(has_orphans if each is None else each.is_writing for each in self._reports.values())
 
     def close(self) -> None:
         """On any thread."""
@@ -46,12 +53,28 @@ class SharedWrites:
             task.get_loop().call_soon_threadsafe(task.cancel)
 
     async def _read(self, host: str, port: int) -> None:
-        with suppress(OSError, ValueError):  # also a timeout, and another server's long line
+        with suppress(OSError, ValueError):  # also another server's long line
             reader, writer = await asyncio.open_connection(host, port)
             with closing(writer):
-                report: Report | None = Report(has_orphans=False, is_writing=True)  # unknown
-                while report is not None:
-                    self._reports[host, port] = report
-                    async with asyncio.timeout(SILENCE_S):
-                        report = self._valid.get(await reader.readline())
+                self._reports[host, port] = None
+                while True:
+                    try:
+                        async with asyncio.timeout(SILENCE_S):
+                            line = await reader.readline()
+                    except TimeoutError:
+                        del self._reports[host, port]
+                        line = await reader.readline()
+                    if line not in self._valid:
+                        break
+                    self._reports[host, port] = self._valid[line]
         self._reports.pop((host, port), None)
+
+
+async def is_reachable(reaper: Sequence[Address]) -> bool:
+    """At any of its addresses."""
+    for each in reaper:
+        with suppress(OSError, ValueError):
+            async with asyncio.timeout(PROBE_S):
+                (await asyncio.open_connection(*each))[1].close()
+            return True
+    return False

@@ -1,14 +1,17 @@
 """The workers of a killed agent finish their save, as under torch, and no later round runs beside them."""
 
+import asyncio
 import os
 import signal
 import subprocess
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
+from raftkv._stops import shared_writes
 from raftkv._stops.reaper import WorkerProcesses, Workers
+from raftkv._stops.shared_writes import Report, SharedWrites
 from raftkv.client.jobs.attempts import process_identity
 from tests.embed.leftovers import until
 from tests.torch.adoption import C10D, STATIC, outcome
@@ -67,6 +70,25 @@ def reapers(node):
             if job in file.read_bytes().partition(b"raftkv._stops.reaper")[2]:
                 found.append(int(file.parent.name))
     return found
+
+
+async def test_write_counts_after_the_end_of_the_orphans_and_again_after_a_silence(monkeypatch):
+    async def becomes(expected, report=b""):
+        async with asyncio.timeout(20):
+            while await shared.active() != expected:
+                writer.write(report)
+                await asyncio.sleep(0.001)
+
+    monkeypatch.setattr(shared_writes, "SILENCE_S", 0.05)
+    accepted = asyncio.Queue()
+    with closing(await asyncio.start_server(lambda _, writer: accepted.put_nowait(writer), "127.0.0.1", 0)) as server:
+        reaper = [server.sockets[0].getsockname()]
+        with closing(SharedWrites("launch", reaper)) as shared:
+            assert not await shared.active()
+            with closing(await accepted.get()) as writer:
+                for has_orphans in (True, False):
+                    await becomes(expected=True, report=Report(has_orphans, is_writing=True).line("launch"))
+                    await becomes(expected=False)
 
 
 def test_neither_a_zombie_nor_another_process_with_the_same_id_is_an_orphan():

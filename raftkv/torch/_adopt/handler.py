@@ -11,7 +11,6 @@ the master ends                  -                                       the oth
 # ruff: noqa: SLF001 (torch's agent has no hooks)
 
 import asyncio
-import json
 import math
 import os
 import shlex
@@ -33,11 +32,10 @@ from torch.distributed.elastic.rendezvous import (
 )
 
 from raftkv._stops.reaper import Reaper, ReaperOptions
-from raftkv._stops.shared_writes import Address, SharedWrites
+from raftkv._stops.shared_writes import SharedWrites
 from raftkv._torch_version import ADOPT
 from raftkv.client import Client, Round
 from raftkv.client.environment import Access
-from raftkv.client.jobs.address import address_towards
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.attempts import process_identity
 from raftkv.client.jobs.participant import DEFAULT_TTL_S, Participant, channel_of
@@ -55,6 +53,7 @@ from raftkv.torch._adopt.exit_barrier import outcome_or_barrier
 from raftkv.torch._adopt.handshake import POLL_S, Adoption, Declined, Handshake, serve_store
 from raftkv.torch._adopt.launch import Launch
 from raftkv.torch._adopt.master import REACH_S, master_ended
+from raftkv.torch._adopt.reaper_addresses import AGENTS, ReaperAddresses
 from raftkv.torch._adopt.stops import BEFORE_END_S, BEFORE_RESTART_S, stop_workers, wait_for_files
 from raftkv.torch._adopt.write_limit import MASTER, WriteLimit
 from raftkv.torch._adopt.writers import Writers
@@ -66,8 +65,6 @@ from raftkv.torch._launch.ranks import ExchangeStore
 from raftkv.torch._libraries import TORCH
 from raftkv.torch.store import Store
 
-AGENTS = "/raftkv/adopt/agents/"
-"""A key for each agent, on its lease. The value has the host and the port of its reaper, and whether it is the master."""
 STORE_ADDRESS = "raftkv/adopt/store"
 LINGER_S = 5.0
 """Seconds for which the master's member stays up after a failure. A scheduler may wait for this agent's exit to end the other nodes."""
@@ -136,8 +133,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         """On rank 0 of c10d. Under the static backend, the workers use that of the handshake."""
         self._store_address = RendezvousStoreInfo("", 0)
         self._reaper: Reaper | None = None
-        self._reaper_host = _own_host(handshake, adoption.access)
-        self._reapers: list[Address] = []
+        self._reapers = ReaperAddresses(handshake, adoption.access)
         self._restart_count = 0
         self._has_started = False
         self._has_announced_failure = False
@@ -213,7 +209,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         def start_watched(group: Any) -> Any:
             pids, world = start(group), self._membership.joined().value.participant.round
             if world is not None and self._hooks is not None:
-                reaper.watch(world.token, pids.values(), self._hooks._shutdown_timeout_s, self._reapers)
+                reaper.watch(world.token, pids.values(), self._hooks._shutdown_timeout_s, self._reapers.all)
             return pids
 
         agent._start_workers = start_watched
@@ -249,14 +245,18 @@ class AdoptedRendezvous(RaftkvRendezvous):
 
         if restarts and running():  # they may save on SIGTERM
             self._writers.announce()
-        is_world_broken = end_of(self._membership.status or pb.JobStatus()).kind in FAILURES and not self._master_has_ended
-        with closing(SharedWrites(self._cluster, [] if is_world_broken else self._reapers)) as shared:
+        with closing(self._shared_writes()) as shared:
             wait_for_files(running, min_s, timeout_s, limit_s, self._writers.announce, shared=shared)
         if restarts and has_failed:
             self._write_limit.record_failure()
         stop_workers(workers, running, timeout_s, has_node_left=has_node_left)
         self._writers.withdraw()  # torch's wait for a killed process has no limit
         workers.close(signal.SIGKILL)
+
+    def _shared_writes(self) -> SharedWrites:
+        """After a worker's failure, no collective can complete."""
+        kind = pb.End.DIED if self._master_has_ended else end_of(self._membership.status or pb.JobStatus()).kind
+        return SharedWrites(self._cluster, [] if kind in FAILURES else self._reapers.all, has_lost_agent=kind == pb.End.DIED)
 
     @cached_property
     def _writers(self) -> Writers:
@@ -307,7 +307,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         self._store_address = RendezvousStoreInfo(host, int(port))
         self._restart_count = world.number - 1
         self._write_limit.begin_round()
-        run_on_loop(self._find_reapers(self._membership.joined().value.client))
+        run_on_loop(self._reapers.read(self._membership.joined().value.client, participant.node))
         return super()._prepare_round(store, world, participant)
 
     def _workers_environment(self, world: Round) -> dict[str, str]:
@@ -383,19 +383,11 @@ class AdoptedRendezvous(RaftkvRendezvous):
                 self._watch_master(client, participant), name="watch of the master"
             )
             self._resources.callback(lambda: task.get_loop().call_soon_threadsafe(task.cancel))
-        reaper = [self._reaper_host, 0 if self._reaper is None else self._reaper.port, self._handshake.is_master]
+        reaper = self._reapers.own(0 if self._reaper is None else self._reaper.port)
         with suppress(RaftKVError):
-            await client.put(AGENTS + participant.node, json.dumps(reaper), lease=channel.lease_id, timeout=REACH_S)
+            await client.put(AGENTS + participant.node, reaper, lease=channel.lease_id, timeout=REACH_S)
             if self._handshake.is_master:
                 await client.put(MASTER, participant.node, timeout=REACH_S)
-
-    async def _find_reapers(self, client: Client) -> None:
-        """The master's own address may be a loopback one, and the command's may forward only some ports."""
-        with suppress(RaftKVError):
-            agents = [json.loads(each.value) for each in (await client.range(AGENTS, prefix=True, timeout=REACH_S)).kvs]
-            found = {(host, port) for host, port, _ in agents}
-            found |= {(self._launch.host, port) for _, port, is_master in agents if is_master}
-            self._reapers = [(host, port) for host, port in found if port]
 
     async def _watch_master(self, client: Client, participant: Participant) -> None:
         """Ends all waits for the member when the master has ended."""
@@ -425,13 +417,6 @@ async def _fail_job(client: Client, participant: Participant, reason: str) -> No
         async with asyncio.timeout(REACH_S):
             await client.rendezvous(participant.job).close(reason, outcome=pb.FAILED)
             await participant.until(lambda status: status.phase == pb.CLOSED)
-
-
-def _own_host(handshake: Handshake, access: Access) -> str:
-    """Under the static backend, the other nodes need not know this node's name."""
-    if handshake.launch.command.local_addr or handshake.is_master:
-        return handshake.own.address
-    return address_towards([parse_endpoint(access.endpoints, tls=False)]) or handshake.own.address
 
 
 def _announcement(launch: Launch, adoption: Adoption) -> str:

@@ -59,9 +59,12 @@ def wait_for_files(
     """Returns when the workers have exited, or write no file any more. `limit_s` returns for how long they may go on from now."""
     files, has_logged = OpenFiles(idle_s), False
     deadline, limit = CLOCK.now() + min_s, math.inf
+    now = CLOCK.now()
     while running():
         any_node_writes = run_on_loop(shared.active())
-        now = CLOCK.now()
+        before, now = now, CLOCK.now()
+        if now > before + WRITE_PAUSE_S:  # the workers may have been suspended too
+            deadline = max(deadline, min(now + WRITE_PAUSE_S, limit))
         if name := files.active(running().values(), now):
             on_write()
         if name or any_node_writes:
@@ -73,4 +76,5 @@ def wait_for_files(
                 has_logged = True
         if now >= deadline:
             return
+        now = CLOCK.now()
         wait_for_exit(running, FILES_POLL_S)
