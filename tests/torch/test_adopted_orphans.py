@@ -202,6 +202,26 @@ def test_save_keeps_the_peers_that_it_needs(nodes, adopt, count, saver, lost):
 
 
 @exhaustive
+@pytest.mark.timeout(300)
+def test_save_of_an_orphan_keeps_its_peer_through_a_suspension_of_the_job(nodes):
+    (nodes.folder / "gathers.py").write_text(GATHERS)
+    master, lost = nodes.both(STATIC, program="gathers.py 1")
+    others = [worker_of(master), worker_of(lost), *reapers(master), *nodes.members()]
+    lost.process.kill()
+    master.until_said("finished writing on another node")
+    for pid in (master.pid, *others):
+        os.kill(pid, signal.SIGSTOP)
+    assert not master.ended_within(shared_writes.SILENCE_S + 3)
+    os.kill(master.pid, signal.SIGCONT)
+    assert not master.ended_within(1)
+    for pid in others:
+        os.kill(pid, signal.SIGCONT)
+    assert not master.ended_within(6)
+    nodes.touch("end")
+    until(lambda: lost.said("has saved"), timeout_s=20)
+
+
+@exhaustive
 def test_reaper_does_not_hold_up_the_next_launch_at_its_port(nodes):
     adopt = f"restarts=1,job=job{nodes.port},port={nodes.port + 1}"
     first = nodes.both(STATIC, adopt, program="saves.py")

@@ -63,7 +63,7 @@ class Hosts:
         self._agents.append(agent)
         return agent
 
-    def adopted(self, host, master, adopt):
+    def adopted(self, host, master, adopt, program=(GLOO,)):
         command = [
             *_inside(self._pids[host]),
             sys.executable,
@@ -73,7 +73,7 @@ class Hosts:
             f"--node-rank={host - 1}",
         ]
         return self._start(
-            f"adopted-{host}", [*command, f"--master-addr={master}", GLOO], RAFTKV_ADOPT=adopt, TMPDIR=str(self.folder)
+            f"adopted-{host}", [*command, f"--master-addr={master}", *program], RAFTKV_ADOPT=adopt, TMPDIR=str(self.folder)
         )
 
     def block(self, host, port):
@@ -214,3 +214,11 @@ def test_adoption_names_a_blocked_port_and_works_at_an_open_one(hosts):
         for each in [hosts.adopted(1, "0.0.0.0", f"port={port}"), hosts.adopted(2, "10.0.0.1", "1")]:
             assert each.wait_for_end(PATIENCE_S) == 0
             assert re.search(f'(?s){line}.*"total": 3', each.log.read_text())
+            assert "ephemeral ports" not in each.log.read_text()
+
+
+def test_adoption_warns_of_blocked_ephemeral_ports_before_the_workers_start(hosts):
+    hosts.block(2, "32768-60999")
+    for each in [hosts.adopted(host, "10.0.0.1", "port=29600", ("--no-python", "echo", "worker")) for host in (1, 2)]:
+        assert each.wait_for_end(PATIENCE_S) == 0
+        assert re.search(r"(?s)adopted this.*is unreachable.*Open the ephemeral ports.*\nworker\n", each.log.read_text())
