@@ -2,7 +2,6 @@
 
 import os
 import shlex
-import shutil
 import signal
 import socket
 import subprocess
@@ -136,7 +135,7 @@ def test_member_ignores_a_schedulers_signal_and_returns_after_a_kill(unchanged):
 @pytest.mark.parametrize(("code", "expected"), [(0, SUCCESS), (3, "0/2 exit 1; 1/2 exit 1")], ids=["success", "failure"])
 def test_job_keeps_its_outcome_without_its_member(unchanged, code, expected):
     both = unchanged.running(C10D, "finish_timeout=20", f"await end; exit $((RANK * {code}))")
-    shutil.rmtree(*unchanged.folder.glob("raftkv-embed-*"))
+    next(unchanged.folder.glob("raftkv-embed-*")).rename(unchanged.folder / "lost")  # a removal would race with its writes
     os.kill(*unchanged.members(), signal.SIGKILL)
     unchanged.touch("end")
     assert outcome(both) == expected
@@ -301,6 +300,7 @@ def test_requested_timeout_also_ends_the_node_that_hangs(unchanged):
     both = unchanged.both(
         STATIC, "standstill_after=2,standstill_timeout=4", program="hangs.py", TORCH_ELASTIC_SHUTDOWN_TIMEOUT="1"
     )
+    both[0].until_said("has waited for standstill_timeout")
     assert outcome(both) == "exit 1; exit 1"
 
 

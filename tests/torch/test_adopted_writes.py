@@ -243,7 +243,9 @@ def test_worker_that_keeps_writing_does_not_lock_out_a_replacement_under_c10d(un
     writer.until_ran(2)
     lost.process.kill()
     writer.until_said("finished writing")
-    assert outcome([writer, unchanged.start(C10D, 1, adopt)]) == "0/2 saving 0/2 exit 0; 1/2 exit 0"
+    replacement = unchanged.start(C10D, 1, adopt)
+    replacement.until_said("adopted this")
+    assert outcome([writer, replacement]) == "0/2 saving 0/2 exit 0; 1/2 exit 0"
 
 
 @exhaustive
