@@ -48,6 +48,19 @@ def test_a_checkpoint_of_a_release_resumes(release, framework, endpoints, tmp_pa
     assert new.weights == Job(endpoints, tmp_path / "undisturbed", framework, adam=True).run().weights
 
 
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("release", ["bf498e7b"], indirect=True)
+@pytest.mark.parametrize("framework", ["transformers", "lightning", "loop"])
+def test_a_checkpoint_of_this_version_resumes_after_a_downgrade(release, framework, endpoints, tmp_path):  # noqa: F811
+    job = Job(endpoints, tmp_path / "job", framework, adam=True)
+    new = job.run(notice=3)
+    job.program = as_released
+    old = job.run(tree=release, framework=framework)
+    assert old.of("source") == [str(release / "raftkv/torch/checkpoint.py")]
+    assert trained(new, old) == dict.fromkeys(range(48), 2)
+    assert old.weights == Job(endpoints, tmp_path / "undisturbed", framework, adam=True).run().weights
+
+
 def two_models(total, tree=None):
     """torch pickles the objects in a nested state, with the paths of their classes."""
     if tree:

@@ -1,0 +1,106 @@
+"""A cluster under load and its training run move from release 0.8 to this version, and back, as docs/operations/upgrades.md allows."""
+
+import asyncio
+import sys
+from pathlib import Path
+
+import pytest
+
+from raftkv.client import Client
+from raftkv.pb import rpc
+from raftkv.testing.processes import Process
+from raftkv_chaos.rigs.raftkv import RaftkvCluster
+from raftkv_chaos.rigs.torchrun import rendezvous_flags
+from tests.surface.conftest import release  # noqa: F401  # a fixture
+from tests.surface.releases import ROOT, environment_of
+from tests.surface.test_rolling_upgrade import OPTIONS, WHILE_DOWN, Load, check, lead
+from tests.torch.agents import Agent, agents
+
+PROGRAM = Path(__file__).parent / "programs/resumed_across_releases.py"
+STEP = r"step (\d+) has (.*?);"
+
+
+class Training:
+    """Each launch continues the last."""
+
+    def __init__(self, cluster, client, folder, name):
+        self._flags = ["--nproc-per-node=2", *rendezvous_flags(name, ",".join(cluster.endpoints)), "--rdzv-conf=ttl=60"]
+        self._job, self._folder = client.rendezvous(name), folder
+        self._launches = []
+
+    def launch(self, tree, total=100_000, step_s=0.2):
+        arguments = [*self._flags, str(PROGRAM), self._job.job, str(total), str(step_s)]
+        name = f"{self._job.job}-{len(self._launches)}"
+        self._launches.append(Agent(name, arguments, folder=self._folder, environment=environment_of(tree)))
+        return agents(self._launches[-1])
+
+    def steps(self):
+        return [step for agent in self._launches for step in agent.said(STEP)]
+
+    def sources(self):
+        return [agent.said(r"begins with (\S+)/raftkv/__init__.py") for agent in self._launches]
+
+    async def progress(self, steps=12):
+        """By default, past a checkpoint."""
+        goal, agent = len(self.steps()) + steps, self._launches[-1]
+        while len(self.steps()) < goal:
+            assert not await asyncio.to_thread(agent.ended_within, 0.2) or len(self.steps()) >= goal
+
+    async def preempt(self):
+        await self._job.preempt()
+        await asyncio.to_thread(self._launches[-1].wait)
+
+
+def process_of(tree, cluster, node):
+    command = [sys.executable, "-P", "-m", "raftkv_cli.main", "serve", *cluster._command(node)[len(cluster.program) :]]
+    return Process(node.name, command, log=node.log, environment=environment_of(tree))
+
+
+async def move_members(tree, cluster, load, training):
+    """Each member returns through a snapshot of the others, and then leads."""
+    for node in cluster.nodes:
+        assert await asyncio.to_thread(node.process.terminate) == 0
+        await load.progress(WHILE_DOWN)
+        node.process = process_of(tree, cluster, node)
+        node.start()
+        await load.root.answered([node], rpc.RangeRequest(key=b"/counter"))
+        await lead(cluster.nodes, load.root, node)
+        await training.progress()
+
+
+async def train_there_and_back(old, cluster, load, training):
+    for agents_run, members_get in ((old, ROOT), (ROOT, old), (old, None)):
+        with training.launch(agents_run):
+            await training.progress()
+            if members_get:
+                await move_members(members_get, cluster, load, training)
+            await training.preempt()
+
+
+@pytest.mark.exhaustive
+@pytest.mark.timeout(1500)
+@pytest.mark.parametrize("release", ["bf498e7b"], indirect=True)
+async def test_upgrade_and_downgrade_lose_no_write_and_no_step(release, tmp_path):  # noqa: F811
+    cluster = RaftkvCluster(tmp_path, size=3, options=OPTIONS)
+    for node in cluster.nodes:
+        node.process = process_of(release, cluster, node)
+    with cluster:
+        async with Client(cluster.endpoints, timeout=120) as client, client.lease(60) as lease:
+            revision = (await client.put("/large", "x" * 20_000)).header.revision
+            await client.put("/held", "", lease=lease)
+            load, training = Load(cluster, client), Training(cluster, client, tmp_path, "moved")
+            async with asyncio.TaskGroup() as tasks:
+                watch = tasks.create_task(load.watch(revision))
+                parts = [tasks.create_task(part()) for part in (load.transact, load.add, load.let_leases_expire)]
+                await train_there_and_back(release, cluster, load, training)
+                load.running = False
+                await asyncio.wait(parts)
+                while len(load.events) < len(load.revisions):  # noqa: ASYNC110 (the state of other processes)
+                    await asyncio.sleep(0.05)
+                watch.cancel()
+            await check(cluster, load)
+            undisturbed = Training(cluster, client, tmp_path, "undisturbed")
+            with undisturbed.launch(ROOT, total=len(training.steps()), step_s=0):
+                await undisturbed.progress(len(training.steps()))
+    assert training.sources() == [[str(tree)] * 2 for tree in (release, ROOT, release)]
+    assert training.steps() == undisturbed.steps()
