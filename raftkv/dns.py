@@ -14,6 +14,7 @@ delay all others, because libuv runs only two lookups at once, and delay the exi
 
 import asyncio
 import socket
+import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -75,7 +76,7 @@ class _Threads:
                 loop.call_soon_threadsafe(outcome.set_result, found)
 
         module = getattr(loop.getaddrinfo, "__module__", None) or type(loop).__module__  # uvloop 0.18's methods have none
-        if module not in _STANDARD_LOOPS or not self._submit(call, outcome):
+        if module not in _STANDARD_LOOPS or _is_monkey_patched() or not self._submit(call, outcome):
             return await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
         result = await asyncio.shield(outcome)
         if isinstance(result, Exception):
@@ -92,6 +93,14 @@ class _Threads:
         outcome.add_done_callback(self._queued.discard)
         self._queue.put(call)
         return True
+
+
+def _is_monkey_patched() -> bool:
+    """Under gevent or eventlet, a thread may be a greenlet that uvloop never switches to, and each real one leaves a hub behind."""
+    is_anything_patched = getattr(sys.modules.get("gevent.monkey"), "is_anything_patched", None)
+    if is_anything_patched is not None and is_anything_patched():
+        return True
+    return bool(getattr(sys.modules.get("eventlet.patcher"), "already_patched", False))
 
 
 def _start_thread(work: Callable[[], None]) -> bool:

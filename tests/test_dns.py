@@ -87,8 +87,10 @@ def test_a_client_that_can_start_no_thread_uses_those_of_its_loop():
 
 
 @pytest.mark.slow
-def test_a_hanging_name_does_not_delay_the_exit():
-    programs.run("""
+@pytest.mark.parametrize("prelude", ["", "import gevent.monkey"], ids=["plain", "gevent without patches"])
+def test_a_hanging_name_does_not_delay_the_exit(prelude):
+    programs.run(f"""
+        {prelude}
         import asyncio, contextlib, socket, threading
         from raftkv import dns
 
@@ -113,4 +115,21 @@ def test_a_forked_child_looks_up_names(prelude):
         if not child:
             os._exit(0)
         assert os.waitpid(child, 0)[1] == 0
+    """)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("patch", ["patch_all()", "patch_all(thread=False)"])
+def test_uvloop_looks_up_names_under_monkey_patches(patch):
+    programs.run(f"""
+        import gevent.monkey; gevent.monkey.{patch}
+        import asyncio, os, uvloop
+        from raftkv import dns
+
+        async def main():
+            for _ in range(30):
+                assert await asyncio.wait_for(dns.look_up("localhost", 1), 20)
+            assert len(os.listdir("/proc/self/fd")) < 50
+
+        uvloop.run(main())
     """)
