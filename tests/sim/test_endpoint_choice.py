@@ -142,6 +142,24 @@ def test_a_programs_own_short_timeout_suffices_at_a_newly_partitioned_member():
     simulate(scenario)
 
 
+@pytest.mark.parametrize("has_token", [False, True])
+def test_a_user_without_a_token_leaves_a_partitioned_member_and_one_with_a_token_stays_through_an_election(has_token):
+    async def scenario(cluster, root):
+        await root.user_add("root", "secret")
+        await root.user_grant_role("root", "root")
+        await root.auth_enable()
+        async with Client("n1,n2,n3", user="root", password="secret", rng=FirstEndpoint(0), transport="builtin") as client:
+            if has_token:
+                await member_of(client)
+                cluster.network.cut(links_of(2))
+                assert set(await members_during(client, 2.5)) == {1}
+            else:
+                await partition_member_1(cluster)
+                assert await asyncio.wait_for(member_of(client), 0.7) != 1
+
+    simulate(scenario)
+
+
 @pytest.mark.parametrize("partitioned_s", [0, 4])
 @pytest.mark.parametrize("stream", ["watch", "keepalive"])
 def test_a_stream_waits_for_no_election_and_moves_calls_only_out_of_a_partition(stream, partitioned_s):

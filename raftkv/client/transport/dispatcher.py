@@ -471,7 +471,8 @@ class CallDispatcher:
                     await asyncio.sleep(backoff(call.renewals, self.rng))
                 return
         if isinstance(failure, NoLeaderError) and call.seeks_leader and not call.waits_at_member:
-            if not await self._wait_for_election(channel.endpoint, failure, call.deadline, call.leaderless):
+            may_stay = call.path != AUTHENTICATE.path  # a cross-check would wait for this call's token
+            if not await self._wait_for_election(channel.endpoint, failure, call.deadline, call.leaderless, may_stay=may_stay):
                 call.failures.add(failure, in_doubt=False)
             return
         decision = retry_decision(failure, call.repeat)
@@ -551,11 +552,17 @@ class CallDispatcher:
             self._endpoints.leave(endpoint)
 
     async def _wait_for_election(
-        self, endpoint: ServerAddress, failure: NoLeaderError, deadline: float, leaderless: list[ServerAddress]
+        self,
+        endpoint: ServerAddress,
+        failure: NoLeaderError,
+        deadline: float,
+        leaderless: list[ServerAddress],
+        *,
+        may_stay: bool = True,
     ) -> bool:
         """Pauses; or leaves the endpoint, adds it to `leaderless`, and returns False. Neither is a failure of the connection."""
         pause_s = self._policy.election_pause_s(failure, now=self.loop.time(), deadline=deadline)
-        if pause_s is not None:
+        if may_stay and pause_s is not None:
             if self._policy.begin_cross_check(self.loop.time()):
                 for other in (each for each in self._endpoints.all if each != endpoint):
                     self.background.start(self._cross_check(endpoint, other), f"check the quorum of {other}")

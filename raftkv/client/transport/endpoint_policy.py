@@ -6,6 +6,7 @@
     ... for PARTITIONED_TIMEOUTS election timeouts, it reports  leaves
     ... for UNREPORTED_WAIT_S, and reports nothing              leaves
     ... for as long as the call has left                        leaves, so a call spends at most half of its timeout on waiting
+    ... when the client authenticates                           leaves, because a cross-check needs the token
     ... and neither has any other                               tries them in turn, until `waits_at_member`
     rejects a call as overloaded                                stays for OVERLOADED_ATTEMPTS
     fails in another way, or is silent                          leaves
