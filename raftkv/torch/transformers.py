@@ -430,7 +430,7 @@ class RaftkvCallback(TrainerCallback):
             counts_best = not saves.has_diverged and any(each.location == best for each in saves.beyond(limit))
             old = [each for each in saves.beyond(max(1, limit - counts_best)) if each.location != best]
             saves.note_rotation(old)
-            saves.delete(old, f"it is beyond save_total_limit={limit}")
+            saves.delete(old, f"it is beyond save_total_limit={limit}", for_framework=True)
         else:
             with saves.removing() if limit > 0 else nullcontext():
                 private.rotate(trainer, self._folder, by_time=not is_older(transformers.__version__, OLDEST))

@@ -10,6 +10,7 @@ import torch
 import torch.distributed as dist
 import transformers
 
+from raftkv.client import BlockingClient
 from raftkv.torch import checkpoint
 from raftkv.torch._loop.program import this_program
 from raftkv.training import manifest
@@ -295,11 +296,26 @@ def test_keep_warns_and_deletes_nothing_at_a_url(endpoints, tmp_path):
 def test_a_frameworks_rotation_discards_the_records_of_what_it_has_deleted_and_not_of_absent_files(
     endpoints, tmp_path, framework
 ):
-    def hide_step_2(step):
-        if step == 3:
-            (path,) = [*Path().glob("saved/checkpoint-2"), *Path().glob("saved/**/*step=2.ckpt")]
+    def hide_step_4(step):
+        if step == 5:
+            (path,) = [*Path().glob("saved/checkpoint-4"), *Path().glob("saved/**/*step=4.ckpt")]
             path.rename("elsewhere")
 
-    job = Job(endpoints, tmp_path, framework, save_every=2, before_optimizer=hide_step_2)
+    job = Job(endpoints, tmp_path, framework, save_every=2, before_optimizer=hide_step_4)
     job.run()
-    assert [each.step for each in job.checkpoints()] == [12, 10, 2]
+    assert [each.step for each in job.checkpoints()] == [12, 10, 4, 2]
+
+
+@pytest.mark.parametrize(("framework", "first_crash"), [("transformers", 5), ("lightning", 9)])
+def test_a_rollback_past_all_kept_checkpoints_resumes_from_a_restored_one(endpoints, tmp_path, framework, first_crash):
+    job = Job(endpoints, tmp_path, framework, save_every=2)
+    job.run(crash=first_crash)
+    shutil.copytree(tmp_path / "saved", tmp_path / "backup")
+    restored = job.checkpoints()[0].step
+    job.run(epochs=4, crash=first_crash + 6)
+    assert [each.step for each in job.checkpoints()] == [restored + 6, restored + 4, 2]
+    shutil.copytree(tmp_path / "backup", tmp_path / "saved", dirs_exist_ok=True)
+    with BlockingClient(endpoints) as client:
+        for step in (restored + 6, restored + 4):
+            client.rendezvous(job.name).discard(step)
+    assert f"resuming after step {restored} " in job.run(epochs=4).output

@@ -24,7 +24,7 @@ from raftkv.torch._loop.records import ANNOUNCE_WAIT_S
 from raftkv.training import manifest, rotated, storage
 from raftkv.training.late_files import STORAGE_TIMEOUT, TRAINER_STATE
 from raftkv.training.manifest import ACCEPTED, OFFERED, START, Manifest, Progress
-from raftkv.training.resume import Choice, Training, manifests_in, without
+from raftkv.training.resume import Choice, Record, Training, manifests_in, without
 
 
 class Saves:
@@ -54,6 +54,10 @@ class Saves:
         self._is_overdue: Callable[[], bool] = lambda: False
         self._removed: set[int] = set()
         """The serial numbers of the `checkpoints` that the framework has deleted within `removing`."""
+        self._oldest_recorded: int | None = None
+        """The lowest step in the cluster's record. A framework's rotation leaves it there, because `Record.has_discarded` sees
+        only later steps: without it, a rollback past all kept checkpoints would look like a new record.
+        """
         self.workers_may_stay = True
         self.world = program.place.token
         """For the names of checkpoints. After `claim_folder`, no other world of any cluster has this number."""
@@ -83,6 +87,7 @@ class Saves:
         self.checkpoints = choice.usable
         self.abandoned = choice.abandoned
         self.skipped = choice.skipped
+        self._oldest_recorded = min(self._program.records.get(self.training.job, Record()).steps, default=None)
         if self.writes:  # before any write, because they may have filled the disk
             self.delete([each for each in choice.refused if not self._has_finished_since(each)], "its save has failed")
             self._delete_superseded()
@@ -163,6 +168,8 @@ class Saves:
         """Makes a recorded checkpoint the latest."""
         self.checkpoints = [saved, *(each for each in self.checkpoints if each.location != saved.location)]
         self.skipped = without(self.skipped, [saved])
+        if self._oldest_recorded is None and not saved.scattered:
+            self._oldest_recorded = saved.job_step
         self.forget_removed()
         self._find_complete()
         self._choose_awaited(saved)
@@ -287,7 +294,7 @@ class Saves:
         old = [each for each in self.checkpoints[1:] if each.survivor and each.step <= self.checkpoints[0].step]
         self.delete([each for each in old if not self._is_fallback(each)], "a later checkpoint has replaced this survivor's")
 
-    def delete(self, old: Sequence[Manifest], reason: str) -> None:
+    def delete(self, old: Sequence[Manifest], reason: str, *, for_framework: bool = False) -> None:
         """Forgets checkpoints, and deletes those that this job has written, unless a later world uses the folder."""
         old = [each for each in old if not self.is_reserve(each)]
         self.checkpoints = without(self.checkpoints, old)
@@ -302,7 +309,7 @@ class Saves:
             )
         for each in own:
             manifest.remove(each.location, reason)
-        self._discard(own)
+        self._discard(own, for_framework=for_framework)
 
     @contextmanager
     def removing(self, location: str | None = None) -> Iterator[None]:
@@ -318,7 +325,7 @@ class Saves:
         self._removed.difference_update([each.serial for each in old])
         self.checkpoints = without(self.checkpoints, old)
         self.note_rotation(old)
-        self._discard(old)
+        self._discard(old, for_framework=True)
 
     def note_rotation(self, old: Sequence[Manifest]) -> None:
         """For a rotation that may keep an older step, such as the best one or a copy."""
@@ -326,10 +333,12 @@ class Saves:
         if old and world_rank() == 0:
             rotated.add(self.training.folder, self.training.job, old)
 
-    def _discard(self, deleted: Sequence[Manifest]) -> None:
+    def _discard(self, deleted: Sequence[Manifest], *, for_framework: bool) -> None:
         """Discards the cluster's records of those steps that have no other checkpoint."""
         own = [each for each in deleted if each.job == self.training.job and world_rank() == 0]
         recorded = {each.job_step for each in own if each.survivor != OFFERED and not (each.unfinished or each.scattered)}
+        if for_framework:
+            recorded -= {self._oldest_recorded}
         for step in sorted(recorded - {each.job_step for each in self.checkpoints + self.skipped}):
             self._job.discard(step, wait=0)
 
