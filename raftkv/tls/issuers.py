@@ -24,7 +24,7 @@ def certificates_in(pem: bytes) -> list[x509.Certificate]:
     """Skips keys, and certificates that only OpenSSL can parse."""
     found = []
     for block in _PEM.findall(pem):
-        with suppress(ValueError, x509.InvalidVersion):
+        with suppress(Exception):  # unusual names also raise TypeError and KeyError
             certificate = x509.load_pem_x509_certificate(block)
             _as_issuer(certificate)  # names are parsed on first use
             found.append(certificate)
@@ -82,7 +82,7 @@ def _is_root(certificate: x509.Certificate) -> bool:
 def _signers(certificate: x509.Certificate, candidates: Sequence[x509.Certificate]) -> list[x509.Certificate]:
     found = []
     for each in candidates:
-        with suppress(ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        with suppress(ValueError, TypeError, KeyError, InvalidSignature, UnsupportedAlgorithm):
             certificate.verify_directly_issued_by(each)
             found.append(each)
     return found

@@ -1,6 +1,7 @@
 """A member reports the CAs that its connections depend on, and no others."""
 
 import os
+import ssl
 
 import pytest
 
@@ -68,3 +69,13 @@ def test_a_renewed_bundle_ends_the_warning_even_with_a_malformed_entry(tmp_path)
     assert [each.check for each in certificates.findings(unix_time())] == ["certificate-authority"]
     bundle.write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n" + write(bundle, ROOT).read_text())
     assert not list(certificates.findings(unix_time()))
+
+
+@pytest.mark.parametrize("value", [b"\x03\x08\0unusual", b"\x30\x08\x0c\x06Street"], ids=["bit string", "sequence"])
+def test_an_unused_ca_whose_name_only_openssl_parses_is_skipped(value, tmp_path):
+    bundle = write(tmp_path / "ca", issue("an extra", 900))
+    unusual = ssl.PEM_cert_to_DER_cert(bundle.read_text()).replace(b"\x0c\x08an extra", value)
+    assert value in unusual
+    bundle.write_text(ssl.DER_cert_to_PEM_cert(unusual) + write(bundle, BEFORE_RENEWAL).read_text())
+    certificates = Certificates({"peer": write(tmp_path / "own", LEAF, MIDDLE)}, trusted={"peer": bundle})
+    assert [each.check for each in certificates.findings(unix_time())] == ["certificate-authority"]
