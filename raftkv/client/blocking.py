@@ -6,6 +6,7 @@ endpoint, and takes over when a direct attempt fails. So retries, failover and e
 """
 
 from collections.abc import Callable, Coroutine, Iterable
+from contextlib import suppress
 from functools import partial
 from random import Random
 from types import TracebackType
@@ -132,7 +133,9 @@ class DirectClient(Client):
         if isinstance(outcome, bytes):
             if began >= self._report_at:
                 self._report_at = began + REPORT_INTERVAL_S
-                dispatcher.loop.call_soon_threadsafe(partial(dispatcher.served, connection.endpoint, by_quorum=seeks_leader))
+                report = partial(dispatcher.served, connection.endpoint, by_quorum=seeks_leader)
+                with suppress(RuntimeError):  # the loop is closed, and this is a daemon thread
+                    dispatcher.loop.call_soon_threadsafe(report)
             try:
                 return method.response.FromString(outcome)
             except DecodeError as error:

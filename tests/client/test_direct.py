@@ -1,5 +1,6 @@
 """Calls on a blocking client's own connections, with failures."""
 
+import asyncio
 import os
 import select
 import signal
@@ -135,6 +136,16 @@ def test_ctrl_c_ends_a_call_and_no_later_one_gets_its_response(client, relay):
 
 
 @pytest.mark.slow
+def test_a_response_is_returned_although_the_loop_has_closed_at_the_exit(client, monkeypatch):
+    client.put("k", "v")
+    closed = asyncio.new_event_loop()
+    closed.close()
+    client._direct_client._report_at = 0
+    with monkeypatch.context() as patch:
+        patch.setattr(client._inner._shared_dispatcher().loop, "call_soon_threadsafe", closed.call_soon_threadsafe)
+        assert client.get("k").value == b"v"
+
+
 def test_large_requests_and_responses_are_complete(client):
     large = os.urandom(1_000_000)
     client.put("large", large)
