@@ -192,6 +192,8 @@ class RaftkvCallback(TrainerCallback):
         )
         changes.enter_context(replaced(trainer.accelerator, backward=partial(data.backward, trainer.accelerator.backward)))
         changes.enter_context(replaced(trainer.args, gradient_accumulation_steps=trainer.args.gradient_accumulation_steps))
+        handler = trainer.callback_handler
+        changes.enter_context(replaced(handler, on_train_begin=partial(self._begin_callbacks, handler.on_train_begin)))
         changes.enter_context(self._recording)
         trainer.add_callback(self)
         changes.callback(trainer.remove_callback, self)
@@ -219,6 +221,11 @@ class RaftkvCallback(TrainerCallback):
         load()
         self._trainer.remove_callback(self)
         self._trainer.add_callback(self)
+
+    def _begin_callbacks(self, begin: Any, *args: Any, **options: Any) -> Any:
+        """A resume notes the hyperparameters before the program's callbacks change them, so a first start must too."""
+        self._run.note_launch(parts_of([self._trainer.optimizer], Optimizer))
+        return begin(*args, **options)
 
     def on_train_begin(self, _args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
         self._data.begin(state.global_step)

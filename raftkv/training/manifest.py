@@ -91,8 +91,8 @@ class Launch:
     hyperparameters: dict[str, str]
     """Of the optimizers, before the load."""
     world: World
-    attempt: int = 0
-    """The scheduler's count of retries."""
+    attempt: int | None = 0
+    """The scheduler's count of retries; None: 0.8 has recorded this launch."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -289,7 +289,8 @@ def read(location: str) -> Manifest | None:
         if content.get("launch"):
             launch = content["launch"]
             world = World(**_known(World, launch["world"]))
-            parts["launch"] = Launch(launch["command"], {**launch["hyperparameters"]}, world, int(launch.get("attempt", 0)))
+            attempt = None if launch.get("attempt") is None else int(launch["attempt"])
+            parts["launch"] = Launch(launch["command"], {**launch["hyperparameters"]}, world, attempt)
         return Manifest(**_known(Manifest, content) | parts)
     except (KeyError, TypeError, AttributeError) as error:
         raise ValueError(f"not a manifest: {error!r}") from None

@@ -51,6 +51,8 @@ class Training:
     """Whether a stop by the program also holds in later runs."""
     is_shared: bool = True
     """Whether each worker loads the files of all others from the checkpoint's location. False: as on node-local disks."""
+    names_checkpoint: bool = False
+    """Whether the program names one. It may have moved the earlier saves there."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,7 +198,7 @@ def _take_first_intact(choice: Choice, candidates: list[Manifest], lost: list[st
         choice.skipped.append(candidate)
     chosen = choice.usable[0] if choice.usable else None
     unusable = [each for each in choice.skipped + choice.refused if not each.is_marked_copy]
-    must_stop = chosen is None and (bool(lost) or any(_shows_finished_save(each, record) for each in unusable))
+    must_stop = chosen is None and (bool(lost) or any(_shows_finished_save(each, training, record) for each in unusable))
     for each in marks if chosen else unusable:
         if each.unfinished and (chosen is None or each.serial > chosen.serial):
             problems[each.location] = "it is marked as unfinished"
@@ -224,8 +226,10 @@ def _take_first_intact(choice: Choice, candidates: list[Manifest], lost: list[st
         choice.messages.append(f"WARNING: job {training.job} has no complete save to resume from ({first})")
 
 
-def _shows_finished_save(unusable: Manifest, record: Record) -> bool:
-    return unusable.follows_save or record.is_latest(unusable) or not (unusable.scattered or record.has_refused(unusable))
+def _shows_finished_save(unusable: Manifest, training: Training, record: Record) -> bool:
+    if unusable.follows_save and not training.names_checkpoint:
+        return True
+    return record.is_latest(unusable) or not (unusable.scattered or record.has_refused(unusable))
 
 
 def without(checkpoints: Iterable[Manifest], others: Iterable[Manifest]) -> list[Manifest]:

@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -67,6 +68,17 @@ def test_a_loop_resumes_from_a_whole_save_that_is_still_marked_and_removes_the_m
     assert not any(manifest.read(str(saved_step(tmp_path, step))).unfinished for step in (1, 2))
 
 
+def test_a_final_save_that_is_still_marked_gets_its_record(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, loop, total=2)
+    job.run(2)
+    lose_final_manifest(saved_step(tmp_path, 2))
+    with BlockingClient(endpoints) as client:
+        client.rendezvous(job.name).discard(2)
+    assert not job.run(2).of("step")
+    assert job.checkpoints()[0].shards[0].location == str(saved_step(tmp_path, 2))
+    assert not job.run(2).of("step")
+
+
 def test_a_resume_from_a_marked_save_frees_the_space_for_the_next_one(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, loop, total=2)
     job.run()
@@ -124,6 +136,26 @@ def test_a_trainer_with_only_a_marked_save_stops_and_keeps_it_also_without_a_rec
     job.forget()
     assert "has no intact checkpoint" in job.run(fails=True).output
     assert (tmp_path / "saved/checkpoint-4/trainer_state.json").exists()
+
+
+def test_a_trainer_that_names_an_archived_checkpoint_resumes_from_it_after_a_kill_in_a_save(endpoints, tmp_path):
+    def naming_the_archive():
+        attach = programs.raftkv.torch.transformers.attach
+        programs.raftkv.torch.transformers.attach = lambda *args, **options: named(attach(*args, **options))
+        programs.Script(save_every=2).run("transformers")
+
+    def named(trainer):
+        trainer.train = partial(trainer.train, "archive")
+        return trainer
+
+    job = Job(endpoints, tmp_path, "transformers", save_every=2)
+    job.run(crash=5)
+    (tmp_path / "saved/checkpoint-2").rename(tmp_path / "archive")
+    lose_final_manifest(tmp_path / "saved/checkpoint-4")
+    (tmp_path / "saved/checkpoint-4/trainer_state.json").unlink()
+    job.forget()
+    job.program, job.options = naming_the_archive, {}
+    assert "archive, which the program names" in job.run().output
 
 
 def test_the_trainers_rotation_does_not_prefer_a_skipped_checkpoint(endpoints, tmp_path):
@@ -306,16 +338,19 @@ def test_a_frameworks_rotation_discards_the_records_of_what_it_has_deleted_and_n
     assert [each.step for each in job.checkpoints()] == [12, 10, 4, 2]
 
 
-@pytest.mark.parametrize(("framework", "first_crash"), [("transformers", 5), ("lightning", 9)])
-def test_a_rollback_past_all_kept_checkpoints_resumes_from_a_restored_one(endpoints, tmp_path, framework, first_crash):
-    job = Job(endpoints, tmp_path, framework, save_every=2)
-    job.run(crash=first_crash)
-    shutil.copytree(tmp_path / "saved", tmp_path / "backup")
-    restored = job.checkpoints()[0].step
-    job.run(epochs=4, crash=first_crash + 6)
-    assert [each.step for each in job.checkpoints()] == [restored + 6, restored + 4, 2]
+@pytest.mark.parametrize(("framework", "crashes"), [("transformers", (7, 11)), ("lightning", (11,))])
+def test_a_rollback_past_all_kept_checkpoints_resumes_from_a_restored_one(endpoints, tmp_path, framework, crashes):
+    def back_up(step):
+        if step == 5:
+            shutil.copytree("saved", "backup")
+
+    job = Job(endpoints, tmp_path, framework, save_every=2, before_optimizer=back_up)
+    for step in crashes:
+        job.run(crash=step)
+    assert [each.step for each in job.checkpoints()] == [10, 8, 2]
     shutil.copytree(tmp_path / "backup", tmp_path / "saved", dirs_exist_ok=True)
+    shutil.rmtree(tmp_path / "backup")
     with BlockingClient(endpoints) as client:
-        for step in (restored + 6, restored + 4):
+        for step in (10, 8):
             client.rendezvous(job.name).discard(step)
-    assert f"resuming after step {restored} " in job.run(epochs=4).output
+    assert "resuming after step 4 " in job.run().output

@@ -176,6 +176,30 @@ def test_the_trainers_detect_another_experiment_too(endpoints, tmp_path, name):
     assert "ConfigError: this launch has" in job.run(lr=0.2, folders=("other",), variables=agent(), fails=True).output
 
 
+def with_decay_by_callback(**options):
+    def set_decay(_self, *_args, optimizer, **_):
+        optimizer.param_groups[0]["weight_decay"] = 0.1
+
+    programs.Hooks.on_train_begin = set_decay
+    framework("transformers", **options)
+
+
+def test_a_hyperparameter_that_a_callback_sets_at_each_start_is_no_change(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, with_decay_by_callback)
+    job.run(crash=3)
+    output = job.run(folders=("other",), variables=agent(is_rerun=1)).output
+    assert "resuming after step 2 " in output
+    assert "weight_decay" not in output
+
+
+def test_another_experiment_only_warns_after_a_checkpoint_of_release_0_8(diverged, tmp_path):
+    (path,) = tmp_path.glob("saved/*/raftkv.json")
+    content = json.loads(path.read_text())
+    del content["launch"]["attempt"]
+    path.write_text(json.dumps(content))
+    assert "WARNING: this launch has" in diverged.run(variables=agent()).output
+
+
 CONFIGURED = """
 import pathlib, torch
 from raftkv.torch import checkpoint

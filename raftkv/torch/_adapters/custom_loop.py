@@ -93,6 +93,8 @@ class CustomLoop:
             try:
                 if run.step // every > saved_step // every or saved_step < run.step == total:
                     self._save(run)  # a failure has prevented this save, and survivors have passed their state on
+                elif 0 < saved_step == total:  # no save follows
+                    run.record_completed()
                 for step in self.alone(total, first := run.step):
                     self._begin_step(run)
                     yield step

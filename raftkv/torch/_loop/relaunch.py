@@ -110,6 +110,8 @@ class Relaunch:
         if not self._changes or self._saved.progress.workers != world_size():
             return False
         if self._has_other_folder:
+            if self._before.attempt is None:  # 0.8 may have recorded what the Trainer's callbacks have set
+                return False
             return (self._is_rerun or self._has_other_command) and not self._is_requeue()
         if is_finished and self._has_other_command and not self._saved.followed:
             return not this_program().is_of_this_run(self._before.world)
@@ -124,7 +126,7 @@ class Relaunch:
         return self._is_rerun or not (self._saved.followed or self._is_requeue())
 
     def _is_requeue(self) -> bool:
-        return self._launch.world.requeues > 0 or self._launch.attempt > self._before.attempt
+        return self._launch.world.requeues > 0 or (self._launch.attempt or 0) > (self._before.attempt or 0)
 
     def _is_restart(self) -> bool:
         """Whether an agent of this world was already running at the save. Without torchrun, only the cluster's history is known."""

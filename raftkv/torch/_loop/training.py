@@ -144,7 +144,7 @@ class TrainingRun:
                 last.saves.keep_stop()
             name, others = self.name or str(begun[folder] + 1), [absolute(each) for each in other_folders]
             self.saves.training = Training(
-                self.training.job, folder, name, begun.total(), others, self.final_stops, self.is_shared
+                self.training.job, folder, name, begun.total(), others, self.final_stops, self.is_shared, named
             )
             begun[folder] += 1
             self._lift_limit()
@@ -319,6 +319,12 @@ class TrainingRun:
         """Records a checkpoint of the last step, once all workers have written their parts. A collective call."""
         saved = replace(self.describe(location, progress), late_files=parts.names, scattered=parts.are_scattered)
         self.saves.add(record_checkpoint(self.client, saved, writes=self.saves.writes))
+
+    def record_completed(self) -> None:
+        """Records the resumed checkpoint if its world was killed just before that. A collective call."""
+        saved = self.saves.checkpoints[0]
+        if saved.rotation_due and not saved.announced and saved.job == self.training.job:
+            self.saves.checkpoints[0] = record_checkpoint(self.client, saved, writes=self.saves.writes)
 
     def describe(self, location: str | os.PathLike[str], progress: Progress) -> Manifest:
         """The manifest of a new checkpoint of the last step."""
