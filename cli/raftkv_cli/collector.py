@@ -4,9 +4,7 @@ import atexit
 import gc
 from contextlib import ExitStack
 
-SHORT_COMMANDS = frozenset(
-    {"get", "ls", "put", "del", "txn", "locks", "describe", "status", "endpoint", "member", "alarm", "version"}
-)
+SHORT_COMMANDS = frozenset({"get", "ls", "put", "del", "txn", "locks", "describe", "status", "endpoint", "alarm", "version"})
 """They end after a few requests, and write no file that a finalizer would have to close."""
 THRESHOLD = 200_000
 """More objects than the imports create."""

@@ -21,7 +21,9 @@ def test_each_short_command_exists():
     assert COMMANDS.keys() >= SHORT_COMMANDS
 
 
-@pytest.mark.parametrize(("command", "changed"), [("get", "True True"), ("--user get watch", "False False")])
+@pytest.mark.parametrize(
+    ("command", "changed"), [("get", "True True"), ("--user get watch", "False False"), ("member watch", "False False")]
+)
 def test_long_running_command_keeps_pythons_collector(command, changed):
     output = subprocess.check_output([sys.executable, "-c", PROGRAM, *command.split(), "--help"], text=True)
     assert output.splitlines()[-1] == changed
