@@ -13,7 +13,7 @@ from math import inf
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
-from raftkv.health_rules import Issuer
+from raftkv.health_rules import CERTIFICATE_WARNING_S, DAY_S, Issuer
 
 _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
 
@@ -43,7 +43,7 @@ def first_to_expire(presented: Sequence[x509.Certificate], trusted: Sequence[x50
     else:  # the higher CAs do not count, so they must not decide between copies of the direct issuer
         copies = sorted(_signers(presented[0], presented), key=_expiry)
         in_use = [each for each in copies[-1:] if not _is_root(each)]
-    return min((_as_issuer(each) for each in in_use if each != presented[0]), default=None)
+    return min((_as_issuer(each) for each in in_use if each != presented[0] and not _is_short_lived(each)), default=None)
 
 
 def unused(presented: Sequence[x509.Certificate], trusted: Sequence[x509.Certificate]) -> list[Issuer]:
@@ -73,6 +73,11 @@ def _issuers(presented: Sequence[x509.Certificate], trusted: Sequence[x509.Certi
         chains += [[*chain, each] for each in signers if each not in seen]
         seen.update(signers)
     return direct
+
+
+def _is_short_lived(certificate: x509.Certificate) -> bool:
+    """SPIRE and Vault rotate such CAs, so one is always near its expiry."""
+    return _expiry(certificate) - certificate.not_valid_before_utc.timestamp() <= CERTIFICATE_WARNING_S + DAY_S
 
 
 def _is_root(certificate: x509.Certificate) -> bool:

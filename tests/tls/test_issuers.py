@@ -50,6 +50,8 @@ CASES = {
     ),
     "root and its cross-signed copy": ([issue("leaf", 365, ROOT), issue("root", -1, RETIRED, key=ROOT.key), ROOT], [], []),
     "separate CA for clients": ([LEAF], [RETIRED, issue("clients", 7)], [7]),
+    "short-lived intermediate": ([LEAF, issue("middle", 1, ROOT, key=MIDDLE.key, age=0)], [ROOT], [900]),
+    "short-lived CA for clients": ([LEAF, MIDDLE], [issue("clients", 1, age=0)], [800]),
     "self-signed": ([ROOT], [ROOT], []),
     "unknown": ([LEAF], [], []),
 }
