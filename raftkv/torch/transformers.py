@@ -432,7 +432,7 @@ class RaftkvCallback(TrainerCallback):
         saves, limit = self._run.saves, trainer.args.save_total_limit or 0
         if not saves.writes:
             return
-        if limit > 0 and (saves.has_diverged or saves.has_unusable or not _sorts_last(saves.checkpoints[0])):
+        if limit > 0 and self._replaces_rotation():
             best = absolute(trainer.state.best_model_checkpoint or "")
             counts_best = not saves.has_diverged and any(each.location == best for each in saves.beyond(limit))
             old = [each for each in saves.beyond(max(1, limit - counts_best)) if each.location != best]
@@ -442,6 +442,15 @@ class RaftkvCallback(TrainerCallback):
             with saves.removing() if limit > 0 else nullcontext():
                 private.rotate(trainer, self._folder, by_time=not is_older(transformers.__version__, OLDEST))
             saves.forget_removed()
+
+    def _replaces_rotation(self) -> bool:
+        """Whether the Trainer's rotation could delete a checkpoint that the job needs."""
+        saves = self._run.saves
+        if saves.has_diverged:
+            return True
+        if private.has_own_rotation(self._trainer):
+            return False
+        return saves.has_unusable or not _sorts_last(saves.checkpoints[0])
 
 
 def _sorts_last(latest: Manifest) -> bool:

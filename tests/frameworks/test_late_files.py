@@ -177,6 +177,18 @@ def test_the_trainers_rotation_keeps_the_latest_although_an_earlier_nodes_clock_
     assert [each.name for each in tmp_path.glob("saved/checkpoint-*")] == ["checkpoint-12"]
 
 
+def test_a_programs_own_rotation_keeps_its_milestones_beside_a_skipped_checkpoint(endpoints, tmp_path):
+    def keeping_all(**options):
+        transformers.Trainer._rotate_checkpoints = lambda *_, **__: None
+        programs.Script(save_every=2, keep=1, **options).run("transformers")
+
+    job = Job(endpoints, tmp_path, keeping_all)
+    job.run(crash=9)
+    lose_final_manifest(tmp_path / "saved/checkpoint-8")
+    job.run(notice=7)
+    assert sorted(each.name for each in tmp_path.glob("saved/checkpoint-*")) == [f"checkpoint-{n}" for n in (2, 4, 6, 7, 8)]
+
+
 def test_kills_in_the_first_save_only_warn_also_if_an_earlier_fold_has_recorded_that_step(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, counting)
     job.run(folder_of="first fold", total=1)

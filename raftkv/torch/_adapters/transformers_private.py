@@ -103,3 +103,11 @@ def has_own_save(trainer: Trainer) -> bool:
     """Whether the program has replaced a method that may create a checkpoint's directory, and may expect that it does not exist."""
     modules = [getattr(getattr(type(trainer), name), "__module__", "") for name in (SAVE, "save_model", "_save")]
     return not all(module.startswith(("transformers.", "trl.")) for module in modules)
+
+
+def has_own_rotation(trainer: Trainer) -> bool:
+    """Whether the program has replaced a function that chooses the checkpoints to delete, for example to keep milestones."""
+    functions = [getattr(trainer, name, None) for name in ("_rotate_checkpoints", "_sorted_checkpoints")]
+    functions += [getattr(transformers.trainer_utils, name, None) for name in ("rotate_checkpoints", "sort_checkpoints")]
+    modules = [getattr(each, "__globals__", {}).get("__name__", "") for each in functions if each]  # `wraps` copies __module__
+    return not all(module.startswith("transformers.") for module in modules)
