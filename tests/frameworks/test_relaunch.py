@@ -1,7 +1,9 @@
 """A training that is launched again with other settings."""
 
 import json
+import shutil
 import sys
+from functools import partial
 from unittest.mock import patch
 
 import pytest
@@ -174,6 +176,26 @@ def test_the_trainers_detect_another_experiment_too(endpoints, tmp_path, name):
     job = Job(endpoints, tmp_path, framework, name=name)
     job.run(crash=3)
     assert "ConfigError: this launch has" in job.run(lr=0.2, folders=("other",), variables=agent(), fails=True).output
+
+
+def naming(path, **options):
+    attach = programs.raftkv.torch.lightning.attach
+
+    def attach_and_name(trainer, **given):
+        trainer.fit = partial(attach(trainer, **given).fit, ckpt_path=path)
+
+    programs.raftkv.torch.lightning.attach = attach_and_name
+    framework(**options)
+
+
+def test_a_program_that_names_a_checkpoint_in_the_old_folder_confirms_the_resume(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, framework, name="lightning")
+    job.run(crash=3)
+    (saved,) = tmp_path.glob("saved/**/*.ckpt")
+    job.program = naming
+    changed = {"lr": 0.2, "folders": ("other",), "variables": agent()}
+    assert "ConfigError: this launch has" in job.run(path=shutil.copy(saved, tmp_path), fails=True, **changed).output
+    assert "WARNING: this launch has" in job.run(path=saved, **changed).output
 
 
 def with_decay_by_callback(**options):

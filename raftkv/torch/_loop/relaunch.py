@@ -5,6 +5,8 @@ At an equal world size, it fails in two cases:
     the training is finished, and the command and the optimizer's initial hyperparameters differ
     the folder and those hyperparameters differ, and either the command does or `rerun` has reopened the job
 
+A program that names a checkpoint in the old folder confirms the resume in the second case.
+
 Any lesser difference has correct uses, and gets a warning: a flag that only evaluates, a learning rate that a search finds anew, or a
 folder that is named by the time. Such a program shows all of them at once after a restart or a requeue, which therefore pass.
 """
@@ -70,8 +72,8 @@ class Relaunch:
             if self._before.hyperparameters.get(name, value) != value
         ]
 
-    def check(self, *, is_finished: bool) -> None:
-        """Raises ConfigError, or warns."""
+    def check(self, *, is_finished: bool, named: str) -> None:
+        """Raises ConfigError, or warns. `named`: the checkpoint that the program names, if any."""
         saved = self._saved
         differences = self._differences()
         if not differences:
@@ -93,7 +95,7 @@ class Relaunch:
                 f"this launch has {differences}, but job {saved.job} has the checkpoint of an earlier one ({saved.location}),"
                 f" whose hyperparameters a resume restores. {_how_to_train_anew()}. To confirm the resume, set {RESUME_FROM}={saved.job}"
             )
-        if self._is_other_experiment(is_finished=is_finished):
+        if self._is_other_experiment(is_finished=is_finished, named=named):
             if self._has_other_folder:  # this failure ends an embedded run, and so its record
                 text += f". With embed=true, also use the folder {saved.folder} again"
             raise ConfigError(text)
@@ -106,11 +108,13 @@ class Relaunch:
             found.append(f"the folder {self._saves.training.folder} instead of {self._saved.folder}")
         return ", ".join(found + self._changes)
 
-    def _is_other_experiment(self, *, is_finished: bool) -> bool:
+    def _is_other_experiment(self, *, is_finished: bool, named: str) -> bool:
         if not self._changes or self._saved.progress.workers != world_size():
             return False
         if self._has_other_folder:
             if self._before.attempt is None:  # 0.8 may have recorded what the Trainer's callbacks have set
+                return False
+            if named and os.path.realpath(named).startswith(f"{os.path.realpath(self._saved.folder)}/"):
                 return False
             return (self._is_rerun or self._has_other_command) and not self._is_requeue()
         if is_finished and self._has_other_command and not self._saved.followed:

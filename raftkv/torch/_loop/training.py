@@ -79,6 +79,8 @@ class TrainingRun:
         self.saves = Saves(self._program)
         self.step = 0
         """The last finished step."""
+        self._named = ""
+        """On the first worker: the checkpoint that the program names."""
         self.has_trained = False
         """Whether this process has trained a step of this training, also in an earlier call."""
         self.trained: list[weakref.ref[Any]] = []
@@ -125,7 +127,7 @@ class TrainingRun:
             patterns: As for `find_checkpoint`.
             other_folders: Where the program also saves checkpoints.
             named: Whether the program names a checkpoint, which counts if there is no other.
-            find_named: Returns its path, if it exists, for `choice_if_ahead`.
+            find_named: Returns its path, if it exists.
         """
         prepare_votes()
         self.trained, self.limit = [weakref.ref(each) for each in trained], limit
@@ -133,6 +135,7 @@ class TrainingRun:
         last, self._program.last = self._program.last, self
         if world_rank() == 0:
             self._program.add_fence(folder)
+            self._named = str(find_named() or "")
         if last is None:
             self._program.identify()
         if last is not None and self._continues(last, folder):
@@ -224,7 +227,7 @@ class TrainingRun:
 
         def check(agents: list[AgentStart | None]) -> None:
             if saved.job == self.training.job and saved.job != job_to_continue(self._resume_from):
-                Relaunch(self.saves, launch, agents).check(is_finished=is_finished)
+                Relaunch(self.saves, launch, agents).check(is_finished=is_finished, named=self._named)
 
         from_all_workers(AgentStart.of_this_worker(), check)
 
