@@ -1,7 +1,7 @@
 """`python -m benchmarks.soak`: runs three nodes under moderate load for hours, and checks that their memory does not grow.
 
 Clients continuously write, read, watch, use leases, locks and training jobs, and reconnect. Keys are overwritten and compacted,
-so the size of the store is stable. Every `--every` seconds the memory, descriptors and threads of each node are recorded. The
+so the size of the store is stable. Every `--every` seconds the memory, descriptors, threads and files of each process are recorded. The
 growth per hour is the slope of a line through the second half of the samples.
 """
 
@@ -14,16 +14,17 @@ import statistics
 import sys
 import tempfile
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from benchmarks.machine import cpu_seconds, resident_bytes
+from benchmarks.soak_applications import Applications, Measured
 from raftkv.client import Client
 from raftkv.clock import SystemClock
 from raftkv.errors import RaftKVError
 from raftkv.pb.rendezvous import JobSettings
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
-from raftkv_chaos.rigs.server_cluster import ServerCluster
 
 CLOCK = SystemClock()
 KEYS, VALUE_BYTES = 5_000, 256
@@ -34,7 +35,7 @@ HOUR_S = 3600.0
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """The resources of a node at one time."""
+    """The resources of a process at one time."""
 
     at_s: float
     node: str
@@ -42,6 +43,8 @@ class Sample:
     descriptors: int
     threads: int
     cpu_s: float
+    files: int
+    files_mib: float
 
 
 class SoakLoad:
@@ -120,12 +123,24 @@ class SoakLoad:
             await fresh.get(self._key())
 
 
-def take_samples(cluster: ServerCluster, at_s: float) -> list[Sample]:
-    """Samples all nodes."""
+def file_sizes(directory: Path) -> list[int]:
+    """Of all files and directories below it, in bytes."""
+    sizes = []
+    for parent, directories, files in os.walk(directory):
+        for name in [*directories, *files]:
+            with suppress(FileNotFoundError):
+                sizes.append(Path(parent, name).lstat().st_size)
+    return sizes
+
+
+def take_samples(measured: Sequence[Measured], at_s: float) -> list[Sample]:
+    """Raises ProcessEndedError if one of the processes has exited."""
     samples = []
-    for node in cluster.nodes:
-        pid = node.process.pid
+    for node, directory in measured:
+        node.check_running()
+        pid = node.pid
         process = Path(f"/proc/{pid}")
+        sizes = file_sizes(directory)
         samples.append(
             Sample(
                 at_s=round(at_s, 1),
@@ -134,15 +149,23 @@ def take_samples(cluster: ServerCluster, at_s: float) -> list[Sample]:
                 descriptors=len(list((process / "fd").iterdir())),
                 threads=len(list((process / "task").iterdir())),
                 cpu_s=cpu_seconds(pid),
+                files=len(sizes),
+                files_mib=round(sum(sizes) / 2**20, 1),
             )
         )
     return samples
 
 
 async def soak(
-    cluster: ServerCluster, work: SoakLoad, *, seconds: float, every: float, log: Callable[[str], object]
+    measured: Sequence[Measured],
+    work: SoakLoad,
+    applications: Applications | None,
+    *,
+    seconds: float,
+    every: float,
+    log: Callable[[str], object],
 ) -> list[Sample]:
-    """Runs the load for `seconds`, and takes samples every `every` seconds."""
+    """Runs the load for `seconds`, and takes samples every `every` seconds. The applications get a fault halfway between two."""
     samples: list[Sample] = []
     started_at = CLOCK.now()
     working = asyncio.get_running_loop().create_task(work.run())
@@ -150,10 +173,13 @@ async def soak(
         while (at := CLOCK.now() - started_at) < seconds:
             if working.done():
                 working.result()
-            samples += (seen := take_samples(cluster, at))
+            samples += (seen := take_samples(measured, at))
             memory = ", ".join(f"{sample.node} {sample.resident_mib:.0f} MiB {sample.descriptors} fds" for sample in seen)
             log(f"{at:6.0f} s of {seconds:.0f}: {sum(work.done.values()):,} done, {sum(work.failed.values())} failed; {memory}")
-            await asyncio.sleep(every)
+            await asyncio.sleep(every / 2)
+            if applications is not None:
+                await asyncio.to_thread(applications.inject_next_fault)
+            await asyncio.sleep(every / 2)
     finally:
         working.cancel()
         await asyncio.wait([working])
@@ -176,8 +202,11 @@ def growth(samples: Sequence[Sample], value_of: Callable[[Sample], float]) -> fl
 def report(samples: Sequence[Sample], work: SoakLoad) -> tuple[str, bool]:
     """Returns the results as a Markdown table, and whether memory and descriptors are stable."""
     lines = [
-        "| node | MiB at start | halfway | at end | growth per hour | descriptors at start, end | threads | CPU |",
-        "|---|---:|---:|---:|---:|---:|---:|---:|",
+        (
+            "| node | MiB at start | halfway | at end | growth per hour | descriptors at start, end | threads | CPU "
+            "| descriptors halfway | files halfway, at end | their MiB |"
+        ),
+        "|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|",
     ]
     stable = True
     for node in sorted({sample.node for sample in samples}):
@@ -189,7 +218,8 @@ def report(samples: Sequence[Sample], work: SoakLoad) -> tuple[str, bool]:
         share = (last.cpu_s - first.cpu_s) / max(1.0, last.at_s - first.at_s)
         lines.append(
             f"| {node} | {first.resident_mib:.0f} | {half.resident_mib:.0f} | {last.resident_mib:.0f} | {memory:+.1f} "
-            f"| {first.descriptors}, {last.descriptors} | {last.threads} | {share:.0%} |"
+            f"| {first.descriptors}, {last.descriptors} | {last.threads} | {share:.0%} "
+            f"| {half.descriptors} | {half.files}, {last.files} | {half.files_mib:.0f}, {last.files_mib:.0f} |"
         )
     done = ", ".join(f"{count:,} x {kind}" for kind, count in sorted(work.done.items()))
     failed = ", ".join(f"{count} x {kind}" for kind, count in sorted(work.failed.items())) or "none"
@@ -211,6 +241,12 @@ def main() -> int:
     )
     parser.add_argument("--seed", type=int, default=0, help="determines the keys and the pauses (default 0)")
     parser.add_argument("--samples", type=Path, help="write all samples to this file, as JSON lines")
+    parser.add_argument(
+        "--applications",
+        action="store_true",
+        help="also run two electors and a training job, with hand-overs, pauses of the leader and killed workers in turn "
+        "(needs torch, and --every 30 or more)",
+    )
     options = parser.parse_args()
 
     def log(line: str) -> None:
@@ -219,9 +255,19 @@ def main() -> int:
     with (
         tempfile.TemporaryDirectory(prefix="raftkv-soak-") as folder,
         RaftkvCluster(Path(folder) / "cluster", size=3, options=NODE_OPTIONS) as cluster,
+        ExitStack() as stack,
     ):
+        measured = [Measured(node.process, node.data) for node in cluster.nodes]
+        applications = stack.enter_context(Applications(cluster, Path(folder))) if options.applications else None
+        if applications is not None:
+            applications.start()
+            measured += applications.measured
         work = SoakLoad(cluster.endpoints, random.Random(options.seed), per_second=options.rate)
-        samples = asyncio.run(soak(cluster, work, seconds=options.seconds, every=options.every, log=log))
+        samples = asyncio.run(soak(measured, work, applications, seconds=options.seconds, every=options.every, log=log))
+        if applications is not None:
+            work.done.update(applications.done)
+            work.failed.update(applications.failed)
+            print(applications.summary(), end="\n\n")
     if options.samples is not None:
         options.samples.write_text("".join(f"{json.dumps(asdict(sample))}\n" for sample in samples))
     text, stable = report(samples, work)
