@@ -20,7 +20,7 @@ help:
 test: lint contracts  ## the linter, the types and the quick tests; needs only Python and PyPI
 	@$(MAKE) --no-print-directory --jobs=2 types unit
 
-gate:  ## what each change must pass: all suites, in their short forms (about 50 minutes, on Debian)
+gate:  ## what each change must pass: all suites, in their short forms (about an hour, on Debian)
 	.ci/run
 
 FAST_TESTS = tests/test_*.py tests/errors tests/server/encoding tests/training
