@@ -2,7 +2,7 @@
 
 import posixpath
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, nullcontext
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial, wraps
 from pathlib import Path
@@ -436,12 +436,15 @@ class RaftkvCallback(TrainerCallback):
             best = absolute(trainer.state.best_model_checkpoint or "")
             counts_best = not saves.has_diverged and any(each.location == best for each in saves.beyond(limit))
             old = [each for each in saves.beyond(max(1, limit - counts_best)) if each.location != best]
-            saves.note_rotation(old)
-            saves.delete(old, f"it is beyond save_total_limit={limit}", for_framework=True)
-        else:
-            with saves.removing() if limit > 0 else nullcontext():
-                private.rotate(trainer, self._folder, by_time=not is_older(transformers.__version__, OLDEST))
-            saves.forget_removed()
+            saves.delete(old, f"it is beyond save_total_limit={limit}", keep_records=not saves.has_diverged)
+        elif not self._postpones_rotation():
+            private.rotate(trainer, self._folder, by_time=not is_older(transformers.__version__, OLDEST))
+
+    def _postpones_rotation(self) -> bool:
+        """A program's own rotation could keep a skipped save in place of all usable ones, so it waits until that step is trained."""
+        saves = self._run.saves
+        is_ahead = any(each.step > saves.checkpoints[0].step and not each.survivor for each in saves.skipped)
+        return is_ahead and private.has_own_rotation(self._trainer)
 
     def _replaces_rotation(self) -> bool:
         """Whether the Trainer's rotation could delete a checkpoint that the job needs."""

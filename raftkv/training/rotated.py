@@ -1,6 +1,6 @@
-"""Remembers which checkpoints a framework has rotated, so that one counts again if the user restores it from a backup.
+"""Remembers which checkpoints `keep` has deleted beside an older copy, so that one counts again if the user restores it from a backup.
 
-The cluster's record lacks such a step, just as one that the user has discarded. The file is only a hint: without it, a restored
+The cluster's record has the copy's step and lacks the deleted one, just as if the user had discarded it. The file is only a hint: without it, a restored
 checkpoint may be skipped with a warning.
 """
 

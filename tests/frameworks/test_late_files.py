@@ -177,16 +177,23 @@ def test_the_trainers_rotation_keeps_the_latest_although_an_earlier_nodes_clock_
     assert [each.name for each in tmp_path.glob("saved/checkpoint-*")] == ["checkpoint-12"]
 
 
-def test_a_programs_own_rotation_keeps_its_milestones_beside_a_skipped_checkpoint(endpoints, tmp_path):
-    def keeping_all(**options):
-        transformers.Trainer._rotate_checkpoints = lambda *_, **__: None
+def test_a_programs_own_rotation_keeps_its_milestones_and_waits_for_the_step_of_a_skipped_save(endpoints, tmp_path):
+    def rotate(*_, **__):
+        others = [each for each in Path("saved").glob("checkpoint-*") if each.name != "checkpoint-2"]
+        for each in sorted(others, key=lambda each: int(each.name.partition("-")[2]))[:-1]:
+            shutil.rmtree(each)
+
+    def with_milestone(**options):
+        transformers.Trainer._rotate_checkpoints = rotate
         programs.Script(save_every=2, keep=1, **options).run("transformers")
 
-    job = Job(endpoints, tmp_path, keeping_all)
-    job.run(crash=9)
-    lose_final_manifest(tmp_path / "saved/checkpoint-8")
-    job.run(notice=7)
-    assert sorted(each.name for each in tmp_path.glob("saved/checkpoint-*")) == [f"checkpoint-{n}" for n in (2, 4, 6, 7, 8)]
+    job = Job(endpoints, tmp_path, "transformers", save_every=2)
+    job.run(crash=7, keep=3)
+    job.program, job.options = with_milestone, {}
+    lose_final_manifest(tmp_path / "saved/checkpoint-6")
+    job.run(notice=5)
+    assert "resuming after step 5 " in job.run().output
+    assert {each.name for each in tmp_path.glob("saved/checkpoint-*")} == {"checkpoint-2", "checkpoint-12"}
 
 
 def test_kills_in_the_first_save_only_warn_also_if_an_earlier_fold_has_recorded_that_step(endpoints, tmp_path):
@@ -337,32 +344,18 @@ def test_keep_warns_and_deletes_nothing_at_a_url(endpoints, tmp_path):
 
 
 @pytest.mark.parametrize("framework", ["transformers", "lightning"])
-def test_a_frameworks_rotation_discards_the_records_of_what_it_has_deleted_and_not_of_absent_files(
-    endpoints, tmp_path, framework
-):
-    def hide_step_4(step):
-        if step == 5:
-            (path,) = [*Path().glob("saved/checkpoint-4"), *Path().glob("saved/**/*step=4.ckpt")]
-            path.rename("elsewhere")
-
-    job = Job(endpoints, tmp_path, framework, save_every=2, before_optimizer=hide_step_4)
-    job.run()
-    assert [each.step for each in job.checkpoints()] == [12, 10, 4, 2]
-
-
-@pytest.mark.parametrize(("framework", "crashes"), [("transformers", (7, 11)), ("lightning", (11,))])
-def test_a_rollback_past_all_kept_checkpoints_resumes_from_a_restored_one(endpoints, tmp_path, framework, crashes):
+@pytest.mark.parametrize("discarded", [(), (10, 8, 6)], ids=["directory lost", "rollback"])
+def test_a_rotated_checkpoint_resumes_once_it_is_restored_from_a_backup(endpoints, tmp_path, framework, discarded):
     def back_up(step):
         if step == 5:
             shutil.copytree("saved", "backup")
 
-    job = Job(endpoints, tmp_path, framework, save_every=2, before_optimizer=back_up)
-    for step in crashes:
-        job.run(crash=step)
-    assert [each.step for each in job.checkpoints()] == [10, 8, 2]
+    job = Job(endpoints, tmp_path, framework, save_every=2)
+    job.run(crash=11, before_optimizer=back_up)
+    if not discarded:
+        shutil.rmtree(tmp_path / "saved")
     shutil.copytree(tmp_path / "backup", tmp_path / "saved", dirs_exist_ok=True)
-    shutil.rmtree(tmp_path / "backup")
     with BlockingClient(endpoints) as client:
-        for step in (10, 8):
+        for step in discarded:
             client.rendezvous(job.name).discard(step)
     assert "resuming after step 4 " in job.run().output

@@ -143,7 +143,7 @@ class Recorder:
     def _remove(self, remove: Callable[[Any], None], filepath: Any) -> None:
         location, saves = absolute(filepath), self._run.saves
         if not self._is_needed(location):
-            self._remove_and_forget(remove, filepath)
+            remove(filepath)
             return
         self._replaced.add(location)
         if not saves.has_diverged:  # a later world does not know of the divergence until its first save
@@ -153,14 +153,9 @@ class Recorder:
         for location in sorted(self._replaced):
             if not self._is_needed(location):
                 self._replaced.remove(location)
-                self._remove_and_forget(self._remove_now, location)
+                self._remove_now(location)
                 if self._run.saves.writes:
                     self._run.saves.remove_orphans(posixpath.dirname(location))
-
-    def _remove_and_forget(self, remove: Callable[[Any], None], filepath: Any) -> None:
-        with self._run.saves.removing(absolute(filepath)):
-            remove(filepath)
-        self._run.saves.forget_removed()
 
     def _is_needed(self, location: str) -> bool:
         saves = self._run.saves
@@ -251,8 +246,7 @@ class AsyncPlugin:
 
         def remove_later() -> None:
             self._wait(write)
-            with self._run.saves.removing(absolute(path)):
-                remove(path)
+            remove(path)
             self._run.saves.remove_orphans(posixpath.dirname(absolute(path)))
 
         self.saves.then(remove_later)

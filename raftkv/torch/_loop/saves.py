@@ -9,8 +9,8 @@ stays until it is complete or overdue.
 
 import posixpath
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from itertools import takewhile
 from typing import Any
@@ -24,7 +24,7 @@ from raftkv.torch._loop.records import ANNOUNCE_WAIT_S
 from raftkv.training import manifest, rotated, storage
 from raftkv.training.late_files import STORAGE_TIMEOUT, TRAINER_STATE
 from raftkv.training.manifest import ACCEPTED, OFFERED, START, Manifest, Progress
-from raftkv.training.resume import Choice, Record, Training, manifests_in, without
+from raftkv.training.resume import Choice, Training, manifests_in, without
 
 
 class Saves:
@@ -52,12 +52,6 @@ class Saves:
         """No checkpoint with a higher one was seen complete."""
         self._awaited_serial = self._overdue_serial = -1
         self._is_overdue: Callable[[], bool] = lambda: False
-        self._removed: set[int] = set()
-        """The serial numbers of the `checkpoints` that the framework has deleted within `removing`."""
-        self._oldest_recorded: int | None = None
-        """The lowest step in the cluster's record. A framework's rotation leaves it there, because `Record.has_discarded` sees
-        only later steps: without it, a rollback past all kept checkpoints would look like a new record.
-        """
         self.workers_may_stay = True
         self.world = program.place.token
         """For the names of checkpoints. After `claim_folder`, no other world of any cluster has this number."""
@@ -87,7 +81,6 @@ class Saves:
         self.checkpoints = choice.usable
         self.abandoned = choice.abandoned
         self.skipped = choice.skipped
-        self._oldest_recorded = min(self._program.records.get(self.training.job, Record()).steps, default=None)
         if self.writes:  # before any write, because they may have filled the disk
             self.delete([each for each in choice.refused if not self._has_finished_since(each)], "its save has failed")
             self._delete_superseded()
@@ -168,9 +161,6 @@ class Saves:
         """Makes a recorded checkpoint the latest."""
         self.checkpoints = [saved, *(each for each in self.checkpoints if each.location != saved.location)]
         self.skipped = without(self.skipped, [saved])
-        if self._oldest_recorded is None and not saved.scattered:
-            self._oldest_recorded = saved.job_step
-        self.forget_removed()
         self._find_complete()
         self._choose_awaited(saved)
         self._delete_superseded()
@@ -231,8 +221,9 @@ class Saves:
                 for each in old:
                     if complete_serial < each.serial != self._awaited_serial and self._may_delete(each):
                         manifest.remove(each.location, reason)
-        if any(each.is_copy for each in self.checkpoints):
-            self.note_rotation(old)
+        deleted = [each for each in old if not self.is_reserve(each)]
+        if deleted and world_rank() == 0 and any(each.is_copy for each in self.checkpoints):
+            rotated.add(self.training.folder, self.training.job, deleted)
         self.delete(old, reason)
 
     def is_protected(self, saved: Manifest) -> bool:
@@ -294,8 +285,11 @@ class Saves:
         old = [each for each in self.checkpoints[1:] if each.survivor and each.step <= self.checkpoints[0].step]
         self.delete([each for each in old if not self._is_fallback(each)], "a later checkpoint has replaced this survivor's")
 
-    def delete(self, old: Sequence[Manifest], reason: str, *, for_framework: bool = False) -> None:
-        """Forgets checkpoints, and deletes those that this job has written, unless a later world uses the folder."""
+    def delete(self, old: Sequence[Manifest], reason: str, *, keep_records: bool = False) -> None:
+        """Forgets checkpoints, and deletes those that this job has written, unless a later world uses the folder.
+
+        `keep_records`: as a framework's rotation does. Only then does the record tell a restored checkpoint from a discarded one.
+        """
         old = [each for each in old if not self.is_reserve(each)]
         self.checkpoints = without(self.checkpoints, old)
         self.skipped = without(self.skipped, old)
@@ -309,36 +303,13 @@ class Saves:
             )
         for each in own:
             manifest.remove(each.location, reason)
-        self._discard(own, for_framework=for_framework)
+        if not keep_records:
+            self._discard(own)
 
-    @contextmanager
-    def removing(self, location: str | None = None) -> Iterator[None]:
-        """For the framework's deletion of this checkpoint, or of any. What was absent before may only be invisible. Any thread."""
-        named = [each for each in self.checkpoints if self.writes and each.serial and location in {None, each.location}]
-        present = [each for each in named if storage.exists(each.location)]
-        yield
-        self._removed.update([each.serial for each in present if not storage.exists(each.location)])
-
-    def forget_removed(self) -> None:
-        """Follows `removing`, on the training's thread. The latest stays listed, because all workers must agree on it."""
-        old = [each for each in self.checkpoints[1:] if each.serial in self._removed]
-        self._removed.difference_update([each.serial for each in old])
-        self.checkpoints = without(self.checkpoints, old)
-        self.note_rotation(old)
-        self._discard(old, for_framework=True)
-
-    def note_rotation(self, old: Sequence[Manifest]) -> None:
-        """For a rotation that may keep an older step, such as the best one or a copy."""
-        old = [each for each in old if not self.is_reserve(each)]
-        if old and world_rank() == 0:
-            rotated.add(self.training.folder, self.training.job, old)
-
-    def _discard(self, deleted: Sequence[Manifest], *, for_framework: bool) -> None:
+    def _discard(self, deleted: Sequence[Manifest]) -> None:
         """Discards the cluster's records of those steps that have no other checkpoint."""
         own = [each for each in deleted if each.job == self.training.job and world_rank() == 0]
         recorded = {each.job_step for each in own if each.survivor != OFFERED and not (each.unfinished or each.scattered)}
-        if for_framework:
-            recorded -= {self._oldest_recorded}
         for step in sorted(recorded - {each.job_step for each in self.checkpoints + self.skipped}):
             self._job.discard(step, wait=0)
 
