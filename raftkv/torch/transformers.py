@@ -401,6 +401,7 @@ class RaftkvCallback(TrainerCallback):
         location = f"{self._folder}/{PREFIX_CHECKPOINT_DIR}-{step}"
         is_new = not Path(location).exists()  # otherwise it may be the best checkpoint, or a user's
         self._run.saves.claim_folder()
+        self._run.saves.delete_marked_after(step)
         if any(each.location == location for each in self._run.saves.skipped):
             log(f"overwriting {location}: the resume has skipped it, and its step is trained again")
         with ExitStack() as on_failure, reporting_free_space(location):
@@ -434,17 +435,12 @@ class RaftkvCallback(TrainerCallback):
             return
         if limit > 0 and self._replaces_rotation():
             best = absolute(trainer.state.best_model_checkpoint or "")
-            counts_best = not saves.has_diverged and any(each.location == best for each in saves.beyond(limit))
-            old = [each for each in saves.beyond(max(1, limit - counts_best)) if each.location != best]
+            beyond = partial(saves.beyond, only_present=True)
+            counts_best = not saves.has_diverged and any(each.location == best for each in beyond(limit))
+            old = [each for each in beyond(max(1, limit - counts_best)) if each.location != best]
             saves.delete(old, f"it is beyond save_total_limit={limit}", keep_records=not saves.has_diverged)
-        elif not self._postpones_rotation():
+        else:
             private.rotate(trainer, self._folder, by_time=not is_older(transformers.__version__, OLDEST))
-
-    def _postpones_rotation(self) -> bool:
-        """A program's own rotation could keep a skipped save in place of all usable ones, so it waits until that step is trained."""
-        saves = self._run.saves
-        is_ahead = any(each.step > saves.checkpoints[0].step and not each.survivor for each in saves.skipped)
-        return is_ahead and private.has_own_rotation(self._trainer)
 
     def _replaces_rotation(self) -> bool:
         """Whether the Trainer's rotation could delete a checkpoint that the job needs."""

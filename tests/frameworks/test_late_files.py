@@ -161,7 +161,7 @@ def test_a_trainer_that_names_an_archived_checkpoint_resumes_from_it_after_a_kil
 def test_the_trainers_rotation_does_not_prefer_a_skipped_checkpoint(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, "transformers")
     job.run(crash=9)
-    lose_final_manifest(tmp_path / "saved/checkpoint-8")
+    (tmp_path / "saved/checkpoint-8/optimizer.pt").unlink()
     os.utime(tmp_path / "saved/checkpoint-8", (2**32, 2**32))  # a late upload, or a mount without times
     shutil.copytree(tmp_path / "saved/checkpoint-4", tmp_path / "saved/milestone")
     job.run(notice=5, keep=1)
@@ -177,7 +177,7 @@ def test_the_trainers_rotation_keeps_the_latest_although_an_earlier_nodes_clock_
     assert [each.name for each in tmp_path.glob("saved/checkpoint-*")] == ["checkpoint-12"]
 
 
-def test_a_programs_own_rotation_keeps_its_milestones_and_waits_for_the_step_of_a_skipped_save(endpoints, tmp_path):
+def test_a_programs_own_rotation_keeps_its_milestone_and_the_latest_usable_checkpoint(endpoints, tmp_path):
     def rotate(*_, **__):
         others = [each for each in Path("saved").glob("checkpoint-*") if each.name != "checkpoint-2"]
         for each in sorted(others, key=lambda each: int(each.name.partition("-")[2]))[:-1]:
@@ -191,9 +191,32 @@ def test_a_programs_own_rotation_keeps_its_milestones_and_waits_for_the_step_of_
     job.run(crash=7, keep=3)
     job.program, job.options = with_milestone, {}
     lose_final_manifest(tmp_path / "saved/checkpoint-6")
+    os.utime(tmp_path / "saved/checkpoint-2", (2**32, 2**32))  # otherwise a reason for raftkv's rotation
     job.run(notice=5)
     assert "resuming after step 5 " in job.run().output
     assert {each.name for each in tmp_path.glob("saved/checkpoint-*")} == {"checkpoint-2", "checkpoint-12"}
+
+
+def test_a_skipped_save_stays_if_its_manifest_arrives_before_an_earlier_step_is_saved(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, "transformers")
+    job.run(crash=9)
+    path = tmp_path / "saved/checkpoint-8" / manifest.NAME
+    final = path.read_text()
+    lose_final_manifest(path.parent)
+    assert "resuming after step 4 " in job.run(notice=5, before_optimizer=lambda _: path.write_text(final)).output
+    assert path.exists()
+
+
+def test_a_rotation_does_not_count_checkpoints_that_the_program_has_deleted(endpoints, tmp_path):
+    def drop_the_last_save(step):
+        if step > 5:
+            shutil.rmtree(f"saved/checkpoint-{step - 1}", ignore_errors=True)
+
+    job = Job(endpoints, tmp_path, "transformers", save_every=2, keep=3)
+    job.run(crash=5)
+    os.utime(tmp_path / "saved/checkpoint-2", (2**32, 2**32))
+    job.run(before_optimizer=drop_the_last_save)
+    assert {each.name for each in tmp_path.glob("saved/checkpoint-*")} == {f"checkpoint-{step}" for step in (2, 4, 12)}
 
 
 def test_kills_in_the_first_save_only_warn_also_if_an_earlier_fold_has_recorded_that_step(endpoints, tmp_path):

@@ -202,9 +202,20 @@ class Saves:
         self.skipped = without(self.skipped, old)
         self.delete([*filter(_is_debris, old)], f"it never became usable, and step {complete.step} is complete")
 
-    def beyond(self, limit: int) -> list[Manifest]:
-        """The checkpoints that a limit on their number deletes."""
+    def delete_marked_after(self, step: int) -> None:
+        """Comes before the Trainer saves that step. A program's own rotation would keep a later, marked save, and delete the usable ones."""
+        if not self.writes or not self.checkpoints:
+            return
+        ahead = [each for each in self.skipped if each.unfinished and each.step > step]
+        with suppress(ValueError):  # a manifest is just arriving
+            still_marked = [each for each in self._on_disk(ahead) if each.unfinished]
+            self.delete(still_marked, f"it is still marked as unfinished, and the job has resumed and saves step {step}")
+
+    def beyond(self, limit: int, *, only_present: bool = False) -> list[Manifest]:
+        """The checkpoints that a limit on their number deletes. `only_present`: for the writer, if the program may delete some."""
         counted = [each for each in self.checkpoints if not (each.survivor or each.is_copy or self.is_protected(each))]
+        if only_present:
+            counted = [each for each in counted if storage.exists(each.location)]
         if counted:  # of earlier worlds; they may never be superseded
             passed = [each for each in self.skipped if each.scattered and each.step <= counted[0].step]
             counted += [each for each in passed if self.writes and each.lack(each.late_files)]
