@@ -197,6 +197,26 @@ def test_a_programs_own_rotation_keeps_its_milestone_and_the_latest_usable_check
     assert {each.name for each in tmp_path.glob("saved/checkpoint-*")} == {"checkpoint-2", "checkpoint-12"}
 
 
+@pytest.mark.parametrize(("marked", "notice", "left"), [(4, 2, [2]), (5, 8, [4, 8])], ids=["first save", "earlier step"])
+def test_the_trainers_marked_save_takes_no_place_of_a_usable_one(endpoints, tmp_path, marked, notice, left):
+    job = Job(endpoints, tmp_path, "transformers")
+    job.run(notice=marked)
+    lose_final_manifest(tmp_path / f"saved/checkpoint-{marked}")
+    job.forget()
+    job.run(notice=notice)
+    assert sorted(int(each.name.partition("-")[2]) for each in tmp_path.glob("saved/checkpoint-*")) == left
+
+
+def test_the_trainers_limit_counts_a_damaged_checkpoint(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, "transformers")
+    job.run(crash=9)
+    (tmp_path / "saved/checkpoint-8/optimizer.pt").unlink()
+    for step in (4, 8):
+        os.utime(tmp_path / f"saved/checkpoint-{step}", (step, step))
+    job.run(notice=5, keep=1)
+    assert [each.name for each in tmp_path.glob("saved/checkpoint-*")] == ["checkpoint-5"]
+
+
 def test_a_skipped_save_stays_if_its_manifest_arrives_before_an_earlier_step_is_saved(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, "transformers")
     job.run(crash=9)

@@ -190,8 +190,10 @@ class Saves:
 
     @property
     def has_unusable(self) -> bool:
-        """Whether a rotation by name or by time could keep an unusable checkpoint in place of the latest complete one."""
-        return any(not each.survivor for each in self.skipped) or self._last_complete is not self.checkpoints[0]
+        """Whether a rotation by name or by time could keep an incomplete save in place of the latest complete one."""
+        if any((each.unfinished or each.scattered) and not each.survivor for each in self.skipped):
+            return True
+        return self._last_complete is not self.checkpoints[0]
 
     def _delete_superseded(self) -> None:
         """A damaged checkpoint is left to the limit on their number, and so is one of the Trainer, which may be its best."""
@@ -202,14 +204,20 @@ class Saves:
         self.skipped = without(self.skipped, old)
         self.delete([*filter(_is_debris, old)], f"it never became usable, and step {complete.step} is complete")
 
-    def delete_marked_after(self, step: int) -> None:
-        """Comes before the Trainer saves that step. A program's own rotation would keep a later, marked save, and delete the usable ones."""
-        if not self.writes or not self.checkpoints:
+    def delete_incomplete(self, step: int) -> None:
+        """Comes before the Trainer saves that step. A rotation would keep a skipped, incomplete save in place of a usable one.
+
+        It stays if it is all that remains of finished saves.
+        """
+        if not self.writes:
             return
-        ahead = [each for each in self.skipped if each.unfinished and each.step > step]
+        others = [each for each in self.skipped if each.step != step and not each.survivor]
+        others = [each for each in others if self.checkpoints or not each.follows_save]
         with suppress(ValueError):  # a manifest is just arriving
-            still_marked = [each for each in self._on_disk(ahead) if each.unfinished]
-            self.delete(still_marked, f"it is still marked as unfinished, and the job has resumed and saves step {step}")
+            current = self._on_disk(others)  # files may have arrived since the resume
+            marked = [each for each in current if each.unfinished]
+            scattered = [each for each in current if each.scattered and each.step > step and each.lack(each.late_files)]
+            self.delete(marked + scattered, f"it is still incomplete, and the training has gone on to save step {step}")
 
     def beyond(self, limit: int, *, only_present: bool = False) -> list[Manifest]:
         """The checkpoints that a limit on their number deletes. `only_present`: for the writer, if the program may delete some."""
