@@ -17,7 +17,7 @@ from raftkv.pb import rendezvous as pb
 from raftkv.server.metrics.calls import WAITING_METHODS
 from tests.docs.pages import ROOT
 from tests.etcd_clients.programs import ETCDCTL_3_4
-from tests.harness.certificates import Authority
+from tests.harness.certificates import HOUR, Authority
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 from tests.ui_browser.gateway import Gateway, b64
@@ -105,7 +105,7 @@ async def pause_after_failure(gateway):
 @pytest.fixture
 def series(start_cluster, tmp_path):
     """The series of two clusters in one scrape job, as Prometheus stores them."""
-    authority = Authority(tmp_path)
+    authority = Authority(tmp_path, valid=365 * 24 * HOUR)  # a short-lived one has no metric
     pair = authority.issue("node")
     files = {
         "cert-file": pair.cert,

@@ -32,13 +32,13 @@ class Pair(NamedTuple):
 class Authority:
     """A CA with its files in `folder`."""
 
-    def __init__(self, folder: Path, name: str = "ca") -> None:
+    def __init__(self, folder: Path, name: str = "ca", *, valid: timedelta = 24 * HOUR) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         self._folder = folder
         self._name = name
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._issued: dict[Path, x509.Certificate] = {}
-        builder = _builder(_named(name), self._key, timedelta(days=1)).issuer_name(_named(name))
+        builder = _builder(_named(name), self._key, valid).issuer_name(_named(name))
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         usage = {"key_cert_sign": True, "crl_sign": True, "digital_signature": True}
         builder = builder.add_extension(x509.KeyUsage(**{**_NO_USAGE, **usage}), critical=True)
