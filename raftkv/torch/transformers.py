@@ -401,7 +401,8 @@ class RaftkvCallback(TrainerCallback):
         location = f"{self._folder}/{PREFIX_CHECKPOINT_DIR}-{step}"
         is_new = not Path(location).exists()  # otherwise it may be the best checkpoint, or a user's
         self._run.saves.claim_folder()
-        self._run.saves.delete_incomplete(step)
+        resumed = "" if self._resumed is None else self._resumed.location
+        self._run.saves.delete_incomplete(step, resumed=resumed, keep_scattered=private.has_own_save(trainer))
         if any(each.location == location for each in self._run.saves.skipped):
             log(f"overwriting {location}: the resume has skipped it, and its step is trained again")
         with ExitStack() as on_failure, reporting_free_space(location):

@@ -138,24 +138,36 @@ def test_a_trainer_with_only_a_marked_save_stops_and_keeps_it_also_without_a_rec
     assert (tmp_path / "saved/checkpoint-4/trainer_state.json").exists()
 
 
-def test_a_trainer_that_names_an_archived_checkpoint_resumes_from_it_after_a_kill_in_a_save(endpoints, tmp_path):
-    def naming_the_archive():
-        attach = programs.raftkv.torch.transformers.attach
-        programs.raftkv.torch.transformers.attach = lambda *args, **options: named(attach(*args, **options))
-        programs.Script(save_every=2).run("transformers")
+def naming(path, **options):
+    attach = programs.raftkv.torch.transformers.attach
 
-    def named(trainer):
-        trainer.train = partial(trainer.train, "archive")
+    def attach_and_name(trainer, **given):
+        trainer.train = partial(attach(trainer, **given).train, path)
         return trainer
 
+    programs.raftkv.torch.transformers.attach = attach_and_name
+    programs.Script(**options).run("transformers")
+
+
+def test_a_marked_save_stays_if_the_program_has_resumed_from_it(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, "transformers", keep=None)
+    job.run(crash=5)
+    lose_final_manifest(tmp_path / "saved/checkpoint-4")
+    job.forget()
+    job.program = naming
+    job.run(path="saved/checkpoint-4")
+    assert (tmp_path / "saved/checkpoint-4/trainer_state.json").exists()
+
+
+def test_a_trainer_that_names_an_archived_checkpoint_resumes_from_it_after_a_kill_in_a_save(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, "transformers", save_every=2)
     job.run(crash=5)
     (tmp_path / "saved/checkpoint-2").rename(tmp_path / "archive")
     lose_final_manifest(tmp_path / "saved/checkpoint-4")
     (tmp_path / "saved/checkpoint-4/trainer_state.json").unlink()
     job.forget()
-    job.program, job.options = naming_the_archive, {}
-    assert "archive, which the program names" in job.run().output
+    job.program = naming
+    assert "archive, which the program names" in job.run(path="archive").output
 
 
 def test_the_trainers_rotation_does_not_prefer_a_skipped_checkpoint(endpoints, tmp_path):
@@ -205,6 +217,22 @@ def test_the_trainers_marked_save_takes_no_place_of_a_usable_one(endpoints, tmp_
     job.forget()
     job.run(notice=notice)
     assert sorted(int(each.name.partition("-")[2]) for each in tmp_path.glob("saved/checkpoint-*")) == left
+
+
+@pytest.mark.parametrize("has_own_save", [False, True])
+def test_a_later_scattered_save_is_deleted_unless_the_program_has_its_own_save(endpoints, tmp_path, has_own_save):
+    def saving(**options):
+        if has_own_save:
+            save_model = transformers.Trainer.save_model
+            transformers.Trainer.save_model = lambda *args, **given: save_model(*args, **given)  # noqa: PLW0108  # of this module
+        programs.Script(keep=None, **options).run("transformers")
+
+    job = Job(endpoints, tmp_path, saving)
+    job.run(crash=5)
+    edit(tmp_path / "saved/checkpoint-4", scattered=True, late_files=["rng_state_1.pth"], announced=False)
+    job.forget()
+    job.run(notice=2)
+    assert (tmp_path / "saved/checkpoint-4").exists() == has_own_save
 
 
 def test_the_trainers_limit_counts_a_damaged_checkpoint(endpoints, tmp_path):

@@ -7,6 +7,7 @@ If saves outran their uploads, a rotation would delete each before it is complet
 stays until it is complete or overdue.
 """
 
+import os
 import posixpath
 import re
 from collections.abc import Callable, Iterable, Sequence
@@ -204,19 +205,21 @@ class Saves:
         self.skipped = without(self.skipped, old)
         self.delete([*filter(_is_debris, old)], f"it never became usable, and step {complete.step} is complete")
 
-    def delete_incomplete(self, step: int) -> None:
+    def delete_incomplete(self, step: int, *, resumed: str, keep_scattered: bool) -> None:
         """Comes before the Trainer saves that step. A rotation would keep a skipped, incomplete save in place of a usable one.
 
-        It stays if it is all that remains of finished saves.
+        It stays if it is all that remains of finished saves, or if the program has named it, so that it was `resumed`.
         """
         if not self.writes:
             return
         others = [each for each in self.skipped if each.step != step and not each.survivor]
         others = [each for each in others if self.checkpoints or not each.follows_save]
+        others = [each for each in others if os.path.realpath(each.location) != os.path.realpath(resumed)]
         with suppress(ValueError):  # a manifest is just arriving
             current = self._on_disk(others)  # files may have arrived since the resume
             marked = [each for each in current if each.unfinished]
-            scattered = [each for each in current if each.scattered and each.step > step and each.lack(each.late_files)]
+            later = [] if keep_scattered else [each for each in current if each.step > step]
+            scattered = [each for each in later if each.scattered and each.lack(each.late_files)]
             self.delete(marked + scattered, f"it is still incomplete, and the training has gone on to save step {step}")
 
     def beyond(self, limit: int, *, only_present: bool = False) -> list[Manifest]:
