@@ -402,7 +402,7 @@ class RaftkvCallback(TrainerCallback):
         is_new = not Path(location).exists()  # otherwise it may be the best checkpoint, or a user's
         self._run.saves.claim_folder()
         resumed = "" if self._resumed is None else self._resumed.location
-        self._run.saves.delete_incomplete(step, resumed=resumed, keep_scattered=private.has_own_save(trainer))
+        self._run.saves.delete_incomplete(step, resumed=resumed)
         if any(each.location == location for each in self._run.saves.skipped):
             log(f"overwriting {location}: the resume has skipped it, and its step is trained again")
         with ExitStack() as on_failure, reporting_free_space(location):
@@ -417,7 +417,9 @@ class RaftkvCallback(TrainerCallback):
         any_worker(False)  # waits until all have written
         before_evaluation = self._epoch_end.should_evaluate and not trainer.control.should_training_stop
         progress = replace(self._data.at(step), evaluation_due=self._evaluation_due or before_evaluation)
-        self._run.saved(location, progress, gather_shards(trainer, location))
+        parts = gather_shards(trainer, location)
+        if not (parts.are_scattered and private.has_own_save(trainer)):  # without a manifest, no later world deletes it
+            self._run.saved(location, progress, parts)
         self._evaluated_since_save = self._epoch_ended_since_save = False
         self._rotation_due = True
         if not self._epoch_end_due:  # otherwise a planned stop may overwrite this checkpoint, so the one before must stay
@@ -448,7 +450,7 @@ class RaftkvCallback(TrainerCallback):
         saves = self._run.saves
         if saves.has_diverged:
             return True
-        if private.has_own_rotation(self._trainer):
+        if private.has_own_rotation(self._trainer) or not saves.checkpoints:
             return False
         return saves.has_unusable or not _sorts_last(saves.checkpoints[0])
 

@@ -14,6 +14,7 @@ import transformers
 from raftkv.client import BlockingClient
 from raftkv.torch import checkpoint
 from raftkv.torch._loop.program import this_program
+from raftkv.torch._loop.shared_folder import Parts
 from raftkv.training import manifest
 from raftkv.training.late_files import Wait
 from tests.frameworks import programs
@@ -221,17 +222,16 @@ def test_the_trainers_marked_save_takes_no_place_of_a_usable_one(endpoints, tmp_
 
 @pytest.mark.parametrize("has_own_save", [False, True])
 def test_a_later_scattered_save_is_deleted_unless_the_program_has_its_own_save(endpoints, tmp_path, has_own_save):
-    def saving(**options):
+    def scattering(**options):
+        programs.raftkv.torch.transformers.gather_shards = lambda *_: Parts(["on another disk"], are_scattered=True)
         if has_own_save:
             save_model = transformers.Trainer.save_model
             transformers.Trainer.save_model = lambda *args, **given: save_model(*args, **given)  # noqa: PLW0108  # of this module
-        programs.Script(keep=None, **options).run("transformers")
+        programs.Script(keep=5, **options).run("transformers")
 
-    job = Job(endpoints, tmp_path, saving)
+    job = Job(endpoints, tmp_path, scattering)
     job.run(crash=5)
-    edit(tmp_path / "saved/checkpoint-4", scattered=True, late_files=["rng_state_1.pth"], announced=False)
-    job.forget()
-    job.run(notice=2)
+    job.run(crash=3, save_every=2)
     assert (tmp_path / "saved/checkpoint-4").exists() == has_own_save
 
 

@@ -205,7 +205,7 @@ class Saves:
         self.skipped = without(self.skipped, old)
         self.delete([*filter(_is_debris, old)], f"it never became usable, and step {complete.step} is complete")
 
-    def delete_incomplete(self, step: int, *, resumed: str, keep_scattered: bool) -> None:
+    def delete_incomplete(self, step: int, *, resumed: str) -> None:
         """Comes before the Trainer saves that step. A rotation would keep a skipped, incomplete save in place of a usable one.
 
         It stays if it is all that remains of finished saves, or if the program has named it, so that it was `resumed`.
@@ -218,8 +218,7 @@ class Saves:
         with suppress(ValueError):  # a manifest is just arriving
             current = self._on_disk(others)  # files may have arrived since the resume
             marked = [each for each in current if each.unfinished]
-            later = [] if keep_scattered else [each for each in current if each.step > step]
-            scattered = [each for each in later if each.scattered and each.lack(each.late_files)]
+            scattered = [each for each in current if each.scattered and each.step > step and each.lack(each.late_files)]
             self.delete(marked + scattered, f"it is still incomplete, and the training has gone on to save step {step}")
 
     def beyond(self, limit: int, *, only_present: bool = False) -> list[Manifest]:
