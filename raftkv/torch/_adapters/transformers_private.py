@@ -37,6 +37,7 @@ NAMES = (
     "_save",
     "_train_batch_size",
     "_rotate_checkpoints|transformers.trainer_utils:rotate_checkpoints",
+    "_sorted_checkpoints|transformers.trainer_utils:rotate_checkpoints",
     "get_batch_samples",
     "get_train_dataloader",
     "training_step",
