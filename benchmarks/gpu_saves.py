@@ -4,6 +4,7 @@ import argparse
 import gc
 import json
 import tempfile
+import threading
 import warnings
 from collections.abc import Callable
 from pathlib import Path
@@ -93,7 +94,10 @@ def _cost_of(save: Callable[[], object], state_bytes: int) -> Cost:
     gc.collect()
     gpu.reset_peaks()
     before = [gpu.bytes_to_host(), gpu.host_bytes(), gpu.synchronizations()]
+    threads = {*threading.enumerate()}
     save()
+    for each in {*threading.enumerate()} - threads:  # it frees its copy only after the result, which would lower the next peak
+        each.join()
     after = [gpu.bytes_to_host(), gpu.peak_host_bytes(), gpu.synchronizations()]
     copied, peak_host, synchronizations = sum_of_workers([now - then for now, then in zip(after, before, strict=True)])
     return Cost(copied / state_bytes, peak_host / state_bytes, synchronizations)
