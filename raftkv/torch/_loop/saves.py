@@ -49,8 +49,6 @@ class Saves:
         """As in `Choice`."""
         self.skipped: list[Manifest] = []
         """As in `Choice`, until they are superseded."""
-        self._damaged: list[Manifest] = []
-        """The skipped ones whose saves had finished."""
         self._complete_serial = 0
         """No checkpoint with a higher one was seen complete."""
         self._awaited_serial = self._overdue_serial = -1
@@ -84,7 +82,6 @@ class Saves:
         self.checkpoints = choice.usable
         self.abandoned = choice.abandoned
         self.skipped = choice.skipped
-        self._damaged = [each for each in self.skipped if not (each.unfinished or each.scattered)]
         if self.writes:  # before any write, because they may have filled the disk
             self.delete([each for each in choice.refused if not self._has_finished_since(each)], "its save has failed")
             self._delete_superseded()
@@ -226,22 +223,13 @@ class Saves:
 
     def beyond(self, limit: int, *, only_present: bool = False) -> list[Manifest]:
         """The checkpoints that a limit on their number deletes. `only_present`: for the writer, if the program may delete some."""
-        listed = self._with_damaged() if only_present else self.checkpoints
-        counted = [each for each in listed if not (each.survivor or each.is_copy or self.is_protected(each))]
+        counted = [each for each in self.checkpoints if not (each.survivor or each.is_copy or self.is_protected(each))]
         if only_present:
             counted = [each for each in counted if storage.exists(each.location)]
         if counted:  # of earlier worlds; they may never be superseded
             passed = [each for each in self.skipped if each.scattered and each.step <= counted[0].step]
             counted += [each for each in passed if self.writes and each.lack(each.late_files)]
         return counted[limit:]
-
-    def _with_damaged(self) -> list[Manifest]:
-        """In the order of their saves, as the Trainer counts them if the clocks agree, once a later checkpoint is complete."""
-        new = [*takewhile(lambda each: each.serial > self.serial_at_start, self.checkpoints)]
-        if self._last_complete not in new:
-            return self.checkpoints
-        damaged = filter(_is_still_damaged, without(self._damaged, self.checkpoints))
-        return [*new, *damaged, *self.checkpoints[len(new) :]]
 
     def rotate(self, keep: int, *, together: bool) -> None:
         """Applies `keep`. `together`: in a collective call, in which each worker deletes the parts that the first cannot see."""
@@ -378,15 +366,6 @@ class Saves:
         """A folder in which this training neither overwrites nor rotates the checkpoints of others."""
         name = re.sub(r"[^\w.-]", "_", f"job-{self.training.job}-{self.training.name}")
         return posixpath.join(self.training.folder, name)
-
-
-def _is_still_damaged(skipped: Manifest) -> bool:
-    """Files may have arrived since the resume, or another save may have taken its place."""
-    try:
-        saved = manifest.read(skipped.location)
-        return saved is not None and (saved.job, saved.serial) == (skipped.job, skipped.serial) and bool(saved.damage())
-    except (OSError, ValueError):
-        return False
 
 
 def _is_debris(skipped: Manifest) -> bool:
