@@ -401,7 +401,7 @@ class RaftkvCallback(TrainerCallback):
         location = f"{self._folder}/{PREFIX_CHECKPOINT_DIR}-{step}"
         is_new = not Path(location).exists()  # otherwise it may be the best checkpoint, or a user's
         self._run.saves.claim_folder()
-        resumed = "" if self._resumed is None else self._resumed.location
+        resumed = 0 if self._resumed is None else self._resumed.step
         self._run.saves.delete_incomplete(step, resumed=resumed)
         if any(each.location == location for each in self._run.saves.skipped):
             log(f"overwriting {location}: the resume has skipped it, and its step is trained again")

@@ -150,13 +150,15 @@ def naming(path, **options):
     programs.Script(**options).run("transformers")
 
 
-def test_a_marked_save_stays_if_the_program_has_resumed_from_it(endpoints, tmp_path):
+@pytest.mark.parametrize("steps", [[4], [4, 8]], ids=["that one", "a later one"])
+def test_a_marked_save_stays_if_the_program_has_resumed_from_it(endpoints, tmp_path, steps):
     job = Job(endpoints, tmp_path, "transformers", keep=None)
-    job.run(crash=5)
-    lose_final_manifest(tmp_path / "saved/checkpoint-4")
+    job.run(crash=steps[-1] + 1)
+    for step in steps:
+        lose_final_manifest(tmp_path / f"saved/checkpoint-{step}")
     job.forget()
     job.program = naming
-    job.run(path="saved/checkpoint-4")
+    job.run(path=f"saved/checkpoint-{steps[-1]}")
     assert (tmp_path / "saved/checkpoint-4/trainer_state.json").exists()
 
 
@@ -180,6 +182,15 @@ def test_the_trainers_rotation_does_not_prefer_a_skipped_checkpoint(endpoints, t
     job.run(notice=5, keep=1)
     assert (tmp_path / "saved/milestone").exists()
     assert sorted(each.name for each in tmp_path.glob("saved/checkpoint-*")) == ["checkpoint-5", "checkpoint-8"]
+
+
+def test_a_damaged_checkpoint_takes_no_place_of_an_intact_one_whose_time_is_ahead(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, "transformers")
+    job.run(crash=9)
+    (tmp_path / "saved/checkpoint-8/optimizer.pt").unlink()
+    os.utime(tmp_path / "saved/checkpoint-4", (2**32, 2**32))
+    job.run(notice=5)
+    assert {"checkpoint-4", "checkpoint-5"} <= {each.name for each in tmp_path.glob("saved/checkpoint-*")}
 
 
 def test_the_trainers_rotation_keeps_the_latest_although_an_earlier_nodes_clock_was_ahead(endpoints, tmp_path):

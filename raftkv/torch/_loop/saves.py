@@ -7,7 +7,6 @@ If saves outran their uploads, a rotation would delete each before it is complet
 stays until it is complete or overdue.
 """
 
-import os
 import posixpath
 import re
 from collections.abc import Callable, Iterable, Sequence
@@ -205,16 +204,16 @@ class Saves:
         self.skipped = without(self.skipped, old)
         self.delete([*filter(_is_debris, old)], f"it never became usable, and step {complete.step} is complete")
 
-    def delete_incomplete(self, step: int, *, resumed: str) -> None:
+    def delete_incomplete(self, step: int, *, resumed: int) -> None:
         """Comes before the Trainer saves that step. A rotation would keep a skipped, incomplete save in place of a usable one.
 
-        It stays if it is all that remains of finished saves, or if the program has named it, so that it was `resumed`.
+        It stays if it is all that remains of finished saves, or if the training has `resumed` after its step: it may be the best.
         """
         if not self.writes:
             return
         others = [each for each in self.skipped if each.step != step and not each.survivor]
         others = [each for each in others if self.checkpoints or not each.follows_save]
-        others = [each for each in others if os.path.realpath(each.location) != os.path.realpath(resumed)]
+        others = [each for each in others if each.step > resumed]
         with suppress(ValueError):  # a manifest is just arriving
             current = self._on_disk(others)  # files may have arrived since the resume
             marked = [each for each in current if each.unfinished]
