@@ -231,19 +231,35 @@ def test_the_trainers_marked_save_takes_no_place_of_a_usable_one(endpoints, tmp_
     assert sorted(int(each.name.partition("-")[2]) for each in tmp_path.glob("saved/checkpoint-*")) == left
 
 
+def scattering(*, has_own_save=False, **options):
+    programs.raftkv.torch.transformers.gather_shards = lambda *_: Parts(["on another disk"], are_scattered=True)
+    if has_own_save:
+        save_model = transformers.Trainer.save_model
+        transformers.Trainer.save_model = lambda *args, **given: save_model(*args, **given)  # noqa: PLW0108  # of this module
+    programs.Script(keep=5, **options).run("transformers")
+
+
 @pytest.mark.parametrize("has_own_save", [False, True])
 def test_a_later_scattered_save_is_deleted_unless_the_program_has_its_own_save(endpoints, tmp_path, has_own_save):
-    def scattering(**options):
-        programs.raftkv.torch.transformers.gather_shards = lambda *_: Parts(["on another disk"], are_scattered=True)
-        if has_own_save:
-            save_model = transformers.Trainer.save_model
-            transformers.Trainer.save_model = lambda *args, **given: save_model(*args, **given)  # noqa: PLW0108  # of this module
-        programs.Script(keep=5, **options).run("transformers")
-
-    job = Job(endpoints, tmp_path, scattering)
+    job = Job(endpoints, tmp_path, scattering, has_own_save=has_own_save)
     job.run(crash=5)
     job.run(crash=3, save_every=2)
     assert (tmp_path / "saved/checkpoint-4").exists() == has_own_save
+
+
+def test_a_scattered_save_stays_if_the_program_has_created_its_directory(endpoints, tmp_path):
+    (tmp_path / "saved/checkpoint-4/samples").mkdir(parents=True)
+    job = Job(endpoints, tmp_path, scattering)
+    job.run(crash=5)
+    job.run(crash=3, save_every=2)
+    assert (tmp_path / "saved/checkpoint-4/samples").exists()
+
+
+def test_a_scattered_save_in_place_of_another_gets_its_own_manifest(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, scattering)
+    for _ in range(2):
+        job.run(crash=5)
+    assert manifest.read(str(tmp_path / "saved/checkpoint-4")).serial == 2
 
 
 def test_the_trainers_limit_counts_a_damaged_checkpoint(endpoints, tmp_path):

@@ -204,6 +204,12 @@ class Saves:
         self.skipped = without(self.skipped, old)
         self.delete([*filter(_is_debris, old)], f"it never became usable, and step {complete.step} is complete")
 
+    def has_incomplete(self, location: str) -> bool:
+        """Whether a marked or scattered save of this training is there."""
+        return any(
+            each.location == location and (each.unfinished or each.scattered) for each in self.checkpoints + self.skipped
+        )
+
     def delete_incomplete(self, step: int, *, resumed: int) -> None:
         """Comes before the Trainer saves that step. A rotation would keep a skipped, incomplete save in place of a usable one.
 
