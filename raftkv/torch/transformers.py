@@ -414,13 +414,12 @@ class RaftkvCallback(TrainerCallback):
                 save(*args, **options)
             on_failure.pop_all()
             self._run.saves.has_diverged = write_digests(trainer, location)
-        is_foreign = self._run.saves.writes and not (is_new or self._run.saves.has_incomplete(location))
-        (is_programs,) = any_worker(is_foreign or private.has_own_save(trainer))  # waits until all have written
+        any_worker(False)  # waits until all have written
         before_evaluation = self._epoch_end.should_evaluate and not trainer.control.should_training_stop
         progress = replace(self._data.at(step), evaluation_due=self._evaluation_due or before_evaluation)
         parts = gather_shards(trainer, location)
-        if not (parts.are_scattered and is_programs):  # without a manifest, no later world deletes it
-            self._run.saved(location, progress, parts)
+        if not (parts.are_scattered and private.has_own_save(trainer)):  # without a manifest, no later world deletes it
+            self._run.saved(location, progress, parts, is_new=is_new)
         self._evaluated_since_save = self._epoch_ended_since_save = False
         self._rotation_due = True
         if not self._epoch_end_due:  # otherwise a planned stop may overwrite this checkpoint, so the one before must stay

@@ -160,6 +160,8 @@ class Manifest:
     """Whether an earlier save of the training is known to have finished."""
     rotation_due: bool = False
     """Whether a later world has removed its mark, so that its own world may not have rotated."""
+    has_other_files: bool = False
+    """Whether the Trainer's scattered save went into a directory that it had not created for such a save."""
 
     def write(self) -> None:
         """Writes the manifest atomically."""

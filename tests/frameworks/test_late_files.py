@@ -253,13 +253,16 @@ def test_a_scattered_save_stays_if_the_program_has_created_its_directory(endpoin
     job.run(crash=5)
     job.run(crash=3, save_every=2)
     assert (tmp_path / "saved/checkpoint-4/samples").exists()
+    assert not manifest.read(str(tmp_path / "saved/checkpoint-4")).unfinished
 
 
-def test_a_scattered_save_in_place_of_another_gets_its_own_manifest(endpoints, tmp_path):
+def test_a_scattered_save_in_place_of_another_gets_its_own_manifest_and_is_deleted_like_it(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, scattering)
     for _ in range(2):
         job.run(crash=5)
     assert manifest.read(str(tmp_path / "saved/checkpoint-4")).serial == 2
+    job.run(crash=3, save_every=2)
+    assert not (tmp_path / "saved/checkpoint-4").exists()
 
 
 def test_the_trainers_limit_counts_a_damaged_checkpoint(endpoints, tmp_path):

@@ -204,11 +204,10 @@ class Saves:
         self.skipped = without(self.skipped, old)
         self.delete([*filter(_is_debris, old)], f"it never became usable, and step {complete.step} is complete")
 
-    def has_incomplete(self, location: str) -> bool:
-        """Whether a marked or scattered save of this training is there."""
-        return any(
-            each.location == location and (each.unfinished or each.scattered) for each in self.checkpoints + self.skipped
-        )
+    def has_only_parts(self, location: str) -> bool:
+        """Whether that directory was created for a save that is marked or scattered."""
+        there = [each for each in self.checkpoints + self.skipped if each.location == location]
+        return any((each.unfinished or each.scattered) and not each.has_other_files for each in there)
 
     def delete_incomplete(self, step: int, *, resumed: int) -> None:
         """Comes before the Trainer saves that step. A rotation would keep a skipped, incomplete save in place of a usable one.
@@ -219,7 +218,7 @@ class Saves:
             return
         others = [each for each in self.skipped if each.step != step and not each.survivor]
         others = [each for each in others if self.checkpoints or not each.follows_save]
-        others = [each for each in others if each.step > resumed]
+        others = [each for each in others if each.step > resumed and not each.has_other_files]
         with suppress(ValueError):  # a manifest is just arriving
             current = self._on_disk(others)  # files may have arrived since the resume
             marked = [each for each in current if each.unfinished]

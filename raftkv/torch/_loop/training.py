@@ -318,9 +318,14 @@ class TrainingRun:
             return False
         return not any_worker(self.saves.writes and not storage.exists(self.saves.checkpoints[0].location))[0]
 
-    def saved(self, location: str | os.PathLike[str], progress: Progress, parts: Parts) -> None:
-        """Records a checkpoint of the last step, once all workers have written their parts. A collective call."""
+    def saved(self, location: str | os.PathLike[str], progress: Progress, parts: Parts, *, is_new: bool = True) -> None:
+        """Records a checkpoint of the last step, once all workers have written their parts. A collective call.
+
+        `is_new`: whether the save has created its directory.
+        """
         saved = replace(self.describe(location, progress), late_files=parts.names, scattered=parts.are_scattered)
+        if saved.scattered and not is_new:
+            saved = replace(saved, has_other_files=not self.saves.has_only_parts(saved.location))
         self.saves.add(record_checkpoint(self.client, saved, writes=self.saves.writes))
 
     def record_completed(self) -> None:
