@@ -27,7 +27,7 @@ knows nothing of the bug. The *rigs* run the Raft module alone through random el
 are those of the test suite, and `build/mutants.md` names the one that failed.
 
 The counts come from the latest search for each bug. A seed may draw another run after the code has changed, so only
-a new campaign shows that a bug is still found. The last whole campaign ran on version 0.6.
+a new campaign shows that a bug is still found. The last whole campaign ran on version 0.9.
 """
 LINE_LENGTH = 140
 
