@@ -285,7 +285,7 @@ def test_long_evaluation_gets_one_neutral_note_that_ends_with_it(on):
     wait_until(lambda: not on.job.status().standstill, launchers[0])
     on.touch("end")
     assert [each.wait() for each in launchers] == [0, 0]
-    assert [len(each.said("raftkv: .* in save")) for each in launchers] == [1, 1]
+    assert [len(each.said("raftkv: .* in (save|evaluates)")) for each in launchers] == [1, 1]
 
 
 @pytest.mark.exhaustive
