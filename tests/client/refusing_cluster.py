@@ -4,8 +4,8 @@ import asyncio
 from contextlib import contextmanager
 
 from raftkv.client.transport.channel import CallResult
-from raftkv.client.transport.method import LEASE_KEEP_ALIVE_PATH, WATCH_PATH
-from raftkv.errors import LeaseNotFoundError, RequestError
+from raftkv.client.transport.method import LEASE_KEEP_ALIVE_PATH, RANGE, WATCH_PATH
+from raftkv.errors import CompactedError, LeaseNotFoundError, RequestError, SessionExpiredError
 from raftkv.pb import rpc
 from raftkv.recipes.requests import delete, put, txn
 from tests.client.cluster_in_memory import Node
@@ -23,6 +23,10 @@ SCOPES = {
 }
 
 
+def revision_of(call):
+    return rpc.RangeRequest.FromString(call.body).revision if call.path == RANGE.path else 0
+
+
 class RefusingNode(Node):
     async def unary(self, call):
         result = await self._answer(call)
@@ -32,7 +36,7 @@ class RefusingNode(Node):
 
     async def _answer(self, call):
         await asyncio.sleep(0.001)
-        if CALLS in self.cluster.refused:
+        if self.cluster.refuses(CALLS, revision_of(call)):
             if isinstance(self.cluster.refusal, LeaseNotFoundError):  # a server says that only of a lease that has ended
                 self.cluster.end_granted_leases()
             return CallResult(self.cluster.refusal.code, str(self.cluster.refusal), b"", ())
@@ -86,13 +90,21 @@ class RefusingCluster(KeysInMemory):
         finally:
             self.refused = set()
 
+    def refuses(self, kind, revision):
+        """Some errors report a loss, after which a client rightly begins anew at once. No server repeats those for all requests."""
+        if kind not in self.refused or isinstance(self.refusal, SessionExpiredError):  # only Lock and Campaign answer with it
+            return False
+        if isinstance(self.refusal, CompactedError):  # as if it compacted after each write
+            return 0 < revision < self.revision
+        return kind == CALLS or not isinstance(self.refusal, LeaseNotFoundError)  # a watch has no lease
+
     def serve(self, stream, body):
         if stream.path == WATCH_PATH and (request := rpc.WatchRequest.FromString(body)).HasField("cancel_request"):
             stream.watches.setdefault(request.cancel_request.watch_id, None)  # it may have been refused
         super().serve(stream, body)
 
     def _create(self, stream, create):
-        if WATCHES in self.refused:
+        if self.refuses(WATCHES, create.start_revision):
             response = rpc.WatchResponse(watch_id=-1, created=True, canceled=True, cancel_reason=str(self.refusal))
             asyncio.get_running_loop().call_later(0.001, stream.tell, response)
         else:
