@@ -400,11 +400,12 @@ class RaftkvCallback(TrainerCallback):
         self._run.section(self._run.steps.saving())
         location = f"{self._folder}/{PREFIX_CHECKPOINT_DIR}-{step}"
         is_new = not Path(location).exists()  # otherwise it may be the best checkpoint, or a user's
+        has_other_files = not (is_new or self._run.saves.has_only_parts(location))
         self._run.saves.claim_folder()
-        resumed = 0 if self._resumed is None else self._resumed.step
-        self._run.saves.delete_incomplete(step, resumed=resumed)
         if any(each.location == location for each in self._run.saves.skipped):
             log(f"overwriting {location}: the resume has skipped it, and its step is trained again")
+        self._run.saves.disown_skipped()
+        self._run.saves.delete_incomplete(step, resumed=0 if self._resumed is None else self._resumed.step)
         with ExitStack() as on_failure, reporting_free_space(location):
             if is_new and private.has_own_save(trainer):  # a mark would create the directory
                 on_failure.callback(self._remove_failed_save, location, step)
@@ -419,7 +420,7 @@ class RaftkvCallback(TrainerCallback):
         progress = replace(self._data.at(step), evaluation_due=self._evaluation_due or before_evaluation)
         parts = gather_shards(trainer, location)
         if not (parts.are_scattered and private.has_own_save(trainer)):  # without a manifest, no later world deletes it
-            self._run.saved(location, progress, parts, is_new=is_new)
+            self._run.saved(location, progress, parts, has_other_files=has_other_files)
         self._evaluated_since_save = self._epoch_ended_since_save = False
         self._rotation_due = True
         if not self._epoch_end_due:  # otherwise a planned stop may overwrite this checkpoint, so the one before must stay

@@ -161,7 +161,7 @@ class Manifest:
     rotation_due: bool = False
     """Whether a later world has removed its mark, so that its own world may not have rotated."""
     has_other_files: bool = False
-    """Whether the Trainer's scattered save went into a directory that it had not created for such a save."""
+    """Whether the Trainer's scattered save went into a directory that had more than the parts of an earlier one."""
 
     def write(self) -> None:
         """Writes the manifest atomically."""
@@ -330,6 +330,13 @@ def remove(location: str, reason: str = "") -> None:
                 shutil.rmtree(path, ignore_errors=True)
             else:
                 Path(path).unlink()
+
+
+def remove_manifest(location: str, reason: str) -> None:
+    """Leaves the files of a checkpoint on a file system to the program."""
+    log_line(f"keeping {location} without a manifest: {reason}")
+    with suppress(OSError):
+        Path(_path_of(location)).unlink()
 
 
 def summarize(location: str) -> dict[str, str]:

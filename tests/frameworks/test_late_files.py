@@ -5,6 +5,7 @@ import os
 import shutil
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -231,8 +232,13 @@ def test_the_trainers_marked_save_takes_no_place_of_a_usable_one(endpoints, tmp_
     assert sorted(int(each.name.partition("-")[2]) for each in tmp_path.glob("saved/checkpoint-*")) == left
 
 
-def scattering(*, has_own_save=False, **options):
+def scattering(*, has_own_save=False, named=None, **options):
     programs.raftkv.torch.transformers.gather_shards = lambda *_: Parts(["on another disk"], are_scattered=True)
+    if named:
+        attach = programs.raftkv.torch.transformers.attach
+        programs.raftkv.torch.transformers.attach = lambda trainer, **_: SimpleNamespace(
+            train=partial(attach(trainer).train, named)
+        )
     if has_own_save:
         save_model = transformers.Trainer.save_model
         transformers.Trainer.save_model = lambda *args, **given: save_model(*args, **given)  # noqa: PLW0108  # of this module
@@ -247,13 +253,61 @@ def test_a_later_scattered_save_is_deleted_unless_the_program_has_its_own_save(e
     assert (tmp_path / "saved/checkpoint-4").exists() == has_own_save
 
 
-def test_a_scattered_save_stays_if_the_program_has_created_its_directory(endpoints, tmp_path):
+def gather(tmp_path):
+    for each in tmp_path.glob("saved/**/checkpoint-*"):
+        (each / "on another disk").write_text("part")
+
+
+@pytest.fixture
+def beside_samples(endpoints, tmp_path):
+    """A job whose scattered save has gone into a directory of the program."""
     (tmp_path / "saved/checkpoint-4/samples").mkdir(parents=True)
     job = Job(endpoints, tmp_path, scattering)
     job.run(crash=5)
+    return job
+
+
+def test_a_scattered_save_in_the_programs_directory_is_used_once_it_is_complete(beside_samples, tmp_path):
+    beside_samples.run(crash=1)
+    gather(tmp_path)
+    assert "resuming after step 4 " in beside_samples.run(crash=5).output
+
+
+def test_a_restart_from_nothing_neither_overwrites_nor_hides_a_scattered_save_in_the_programs_directory(
+    beside_samples, tmp_path
+):
+    location = tmp_path / "saved/checkpoint-4"
+    files = manifest.summarize(str(location))
+    beside_samples.run(crash=3, save_every=2)
+    assert manifest.summarize(str(location)) == files
+    assert [*tmp_path.glob("saved/job-*/checkpoint-2")]
+    gather(tmp_path)
+    assert "resuming after step 2 " in beside_samples.run(crash=3).output
+
+
+def test_a_named_checkpoint_counts_before_earlier_scattered_saves(beside_samples, tmp_path):
+    beside_samples.run(crash=3, save_every=2)
+    gather(tmp_path)
+    run = partial(beside_samples.run, crash=9, named="saved/checkpoint-4")
+    assert "resuming from saved/checkpoint-4, which the program names" in run().output
+    gather(tmp_path)
+    assert "resuming after step 8 " in run().output
+
+
+def test_a_named_save_that_lacks_its_parts_does_not_count_before_a_complete_one(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, scattering)
+    job.run(crash=9)
+    (tmp_path / "saved/checkpoint-4/on another disk").write_text("part")
+    assert "resuming after step 4 " in job.run(crash=5, named=True).output
+
+
+def test_files_that_the_program_adds_to_a_scattered_save_stay(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, scattering)
+    job.run(crash=5)
+    (samples := tmp_path / "saved/checkpoint-4/samples").write_text("of an evaluation")
+    job.run(crash=5)
     job.run(crash=3, save_every=2)
-    assert (tmp_path / "saved/checkpoint-4/samples").exists()
-    assert not manifest.read(str(tmp_path / "saved/checkpoint-4")).unfinished
+    assert samples.exists()
 
 
 def test_a_scattered_save_in_place_of_another_gets_its_own_manifest_and_is_deleted_like_it(endpoints, tmp_path):

@@ -1,4 +1,7 @@
-"""A launch that was not adopted may have continued the training of an adopted job. A resume by the job would overwrite its saves."""
+"""When the checkpoint that a program names counts before the job's own.
+
+A launch that was not adopted may have continued the training of an adopted job. A resume by the job would overwrite its saves.
+"""
 
 import json
 import pickletools
@@ -41,6 +44,21 @@ def choice_if_ahead(find_named: Callable[[], object], training: Training, resume
         return Choice(serial=max(each.serial for each in own))
 
     return None if adopted_member() is None else from_first_worker(decide)
+
+
+def outranks_scattered(named: str, choice: Choice) -> bool:
+    """Whether the program names a later checkpoint, and the training has only scattered ones. A collective call.
+
+    For want of their parts, a restart may have begun from nothing. Its saves must not hide those that the user has gathered since.
+    """
+
+    def decide() -> bool:
+        unusable = {_resolved(each.location) for each in choice.skipped + choice.refused}
+        if not named or (location := _resolved(absolute(named))) in unusable:
+            return False
+        return (_step_of(location) or 0) > choice.usable[0].step
+
+    return bool(choice.usable) and all(each.scattered for each in choice.usable) and from_first_worker(decide)
 
 
 def is_outdated(saved: Manifest) -> bool:

@@ -205,9 +205,21 @@ class Saves:
         self.delete([*filter(_is_debris, old)], f"it never became usable, and step {complete.step} is complete")
 
     def has_only_parts(self, location: str) -> bool:
-        """Whether that directory was created for a save that is marked or scattered."""
-        there = [each for each in self.checkpoints + self.skipped if each.location == location]
-        return any((each.unfinished or each.scattered) and not each.has_other_files for each in there)
+        """Whether that directory was created for a scattered save, and has not changed since. Only the writer knows."""
+        there = [each for each in self.checkpoints + self.skipped if self.writes and each.location == location]
+        with suppress(OSError):
+            return any(
+                each.scattered and not each.has_other_files and each.files == manifest.summarize(location) for each in there
+            )
+        return False
+
+    def disown_skipped(self) -> None:
+        """Comes before the Trainer saves. From then on, a skipped save beside the program's files is neither used nor deleted."""
+        kept = [each for each in self.skipped if each.scattered and each.has_other_files]
+        self.skipped = without(self.skipped, kept)
+        for each in kept:
+            if self.writes and each.job == self.training.job and self._may_delete(each) and not self._is_replaced():
+                manifest.remove_manifest(each.location, "the resume has skipped it, and its directory existed before its save")
 
     def delete_incomplete(self, step: int, *, resumed: int) -> None:
         """Comes before the Trainer saves that step. A rotation would keep a skipped, incomplete save in place of a usable one.
@@ -218,7 +230,7 @@ class Saves:
             return
         others = [each for each in self.skipped if each.step != step and not each.survivor]
         others = [each for each in others if self.checkpoints or not each.follows_save]
-        others = [each for each in others if each.step > resumed and not each.has_other_files]
+        others = [each for each in others if each.step > resumed]
         with suppress(ValueError):  # a manifest is just arriving
             current = self._on_disk(others)  # files may have arrived since the resume
             marked = [each for each in current if each.unfinished]

@@ -30,7 +30,7 @@ from raftkv.torch._loop.agreement import (
     world_rank,
 )
 from raftkv.torch._loop.growth import Growth
-from raftkv.torch._loop.named_checkpoint import choice_if_ahead
+from raftkv.torch._loop.named_checkpoint import choice_if_ahead, outranks_scattered
 from raftkv.torch._loop.program import EXIT_WAIT_S, absolute, log, this_program
 from raftkv.torch._loop.records import await_files, find_checkpoint, job_to_continue, read_record, record_checkpoint
 from raftkv.torch._loop.relaunch import Relaunch, this_launch
@@ -169,7 +169,10 @@ class TrainingRun:
     def _choose(self, patterns: Sequence[str], find_named: Callable[[], object]) -> tuple[Choice, bool]:
         if (choice := choice_if_ahead(find_named, self.training, self._resume_from)) is not None:
             return choice, False
-        return find_checkpoint(self.training, self._record_of, resume_from=self._resume_from, patterns=patterns)
+        choice, shared = find_checkpoint(self.training, self._record_of, resume_from=self._resume_from, patterns=patterns)
+        if outranks_scattered(self._named, choice):
+            choice.usable = []
+        return choice, shared
 
     def _continues(self, last: "TrainingRun", folder: str) -> bool:
         """Whether the program calls its last training again: after an error or a `break`, or with a higher limit."""
@@ -318,14 +321,15 @@ class TrainingRun:
             return False
         return not any_worker(self.saves.writes and not storage.exists(self.saves.checkpoints[0].location))[0]
 
-    def saved(self, location: str | os.PathLike[str], progress: Progress, parts: Parts, *, is_new: bool = True) -> None:
+    def saved(
+        self, location: str | os.PathLike[str], progress: Progress, parts: Parts, *, has_other_files: bool = False
+    ) -> None:
         """Records a checkpoint of the last step, once all workers have written their parts. A collective call.
 
-        `is_new`: whether the save has created its directory.
+        `has_other_files`: as in `Manifest`.
         """
         saved = replace(self.describe(location, progress), late_files=parts.names, scattered=parts.are_scattered)
-        if saved.scattered and not is_new:
-            saved = replace(saved, has_other_files=not self.saves.has_only_parts(saved.location))
+        saved = replace(saved, has_other_files=saved.scattered and has_other_files)
         self.saves.add(record_checkpoint(self.client, saved, writes=self.saves.writes))
 
     def record_completed(self) -> None:
