@@ -201,6 +201,11 @@ class Manifest:
         """A subclass of the Trainer may copy a checkpoint within its save, and so with the mark."""
         return self.unfinished and self.is_copy
 
+    @property
+    def is_programs(self) -> bool:
+        """Whether it is a scattered save beside files of the program. If a resume skips one, all scattered saves are left alone."""
+        return self.scattered and self.has_other_files
+
     def has_last_file(self) -> bool:
         """Whether the framework has finished this save, whatever the manifest says."""
         if storage.exists(f"{self.location}/{METADATA}"):  # torch renames it when it is whole
@@ -333,10 +338,12 @@ def remove(location: str, reason: str = "") -> None:
 
 
 def remove_manifest(location: str, reason: str) -> None:
-    """Leaves the files of a checkpoint on a file system to the program."""
+    """Leaves a checkpoint on a file system to the program. It keeps its time, by which the Trainer rotates."""
     log_line(f"keeping {location} without a manifest: {reason}")
     with suppress(OSError):
+        before = Path(location).stat()
         Path(_path_of(location)).unlink()
+        os.utime(location, ns=(before.st_atime_ns, before.st_mtime_ns))
 
 
 def summarize(location: str) -> dict[str, str]:

@@ -190,6 +190,9 @@ def _take_first_intact(choice: Choice, candidates: list[Manifest], lost: list[st
     marks = [each for each in choice.skipped if each.unfinished]
     problems: dict[str, str] = {}
     for index, candidate in enumerate(candidates):
+        if candidate.scattered and any(each.is_programs for each in choice.skipped):  # from here it would overwrite that one
+            choice.skipped.append(candidate)
+            continue
         damage = candidate.damage(is_shared=training.is_shared)
         if not damage:
             choice.usable = candidates[index:]

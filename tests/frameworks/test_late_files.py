@@ -277,16 +277,26 @@ def test_a_restart_from_nothing_neither_overwrites_nor_hides_a_scattered_save_in
     beside_samples, tmp_path
 ):
     location = tmp_path / "saved/checkpoint-4"
-    files = manifest.summarize(str(location))
+    before = manifest.summarize(str(location)), location.stat().st_mtime_ns
     beside_samples.run(crash=3, save_every=2)
-    assert manifest.summarize(str(location)) == files
+    assert (manifest.summarize(str(location)), location.stat().st_mtime_ns) == before
     assert [*tmp_path.glob("saved/job-*/checkpoint-2")]
     gather(tmp_path)
     assert "resuming after step 2 " in beside_samples.run(crash=3).output
 
 
-def test_a_named_checkpoint_counts_before_earlier_scattered_saves(beside_samples, tmp_path):
-    beside_samples.run(crash=3, save_every=2)
+def test_a_gathered_save_does_not_lead_over_a_later_one_in_the_programs_directory(endpoints, tmp_path):
+    (tmp_path / "saved/checkpoint-8/samples").mkdir(parents=True)
+    job = Job(endpoints, tmp_path, scattering)
+    job.run(crash=9)
+    (tmp_path / "saved/checkpoint-4/on another disk").write_text("part")
+    for _ in range(2):
+        assert "starts from nothing" in job.run(crash=5).output
+    assert [*tmp_path.glob("saved/job-*/checkpoint-4")]
+
+
+def test_a_named_checkpoint_counts_before_scattered_saves_of_a_start_from_nothing(beside_samples, tmp_path):
+    beside_samples.run(crash=7, save_every=6)
     gather(tmp_path)
     run = partial(beside_samples.run, crash=9, named="saved/checkpoint-4")
     assert "resuming from saved/checkpoint-4, which the program names" in run().output

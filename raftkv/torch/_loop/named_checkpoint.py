@@ -5,6 +5,7 @@ A launch that was not adopted may have continued the training of an adopted job.
 
 import json
 import pickletools
+import posixpath
 import zipfile
 from collections.abc import Callable
 from contextlib import suppress
@@ -47,16 +48,18 @@ def choice_if_ahead(find_named: Callable[[], object], training: Training, resume
 
 
 def outranks_scattered(named: str, choice: Choice) -> bool:
-    """Whether the program names a later checkpoint, and the training has only scattered ones. A collective call.
+    """Whether the training has only scattered saves, and they cannot stem from the named checkpoint. A collective call.
 
     For want of their parts, a restart may have begun from nothing. Its saves must not hide those that the user has gathered since.
     """
 
     def decide() -> bool:
-        unusable = {_resolved(each.location) for each in choice.skipped + choice.refused}
-        if not named or (location := _resolved(absolute(named))) in unusable:
+        own = {_resolved(each.location) for each in choice.usable + choice.skipped + choice.refused}
+        if not named or (location := _resolved(absolute(named))) in own or (step := _step_of(location)) is None:
             return False
-        return (_step_of(location) or 0) > choice.usable[0].step
+        latest = choice.usable[0]
+        is_in_subfolder = not latest.is_in(posixpath.dirname(latest.location))  # only after a start that has named none
+        return is_in_subfolder or step >= latest.step
 
     return bool(choice.usable) and all(each.scattered for each in choice.usable) and from_first_worker(decide)
 

@@ -119,7 +119,7 @@ def _choose_patiently(choose_now: Callable[[], Choice]) -> Choice:
 
 def _note_others(training: Training, choice: Choice, patterns: Sequence[str]) -> bool:
     """Adds the warning for a start from nothing, and returns whether the folder has checkpoints of others."""
-    own = [each for each in choice.skipped if not (each.scattered and each.has_other_files)]  # see `Saves.disown_skipped`
+    own = [each for each in choice.skipped if not each.is_programs]
     described = {each.location for each in choice.others + choice.refused + own}
     found = (path for each in patterns for path in storage.matches(training.folder, each))
     unknown = [path for path in found if described.isdisjoint({path, posixpath.dirname(path)})]

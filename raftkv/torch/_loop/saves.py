@@ -214,12 +214,14 @@ class Saves:
         return False
 
     def disown_skipped(self) -> None:
-        """Comes before the Trainer saves. From then on, a skipped save beside the program's files is neither used nor deleted."""
-        kept = [each for each in self.skipped if each.scattered and each.has_other_files]
+        """Comes before the Trainer saves. See `Manifest.is_programs`."""
+        if not any(each.is_programs for each in self.skipped):
+            return
+        kept = [each for each in self.skipped if each.scattered]
         self.skipped = without(self.skipped, kept)
         for each in kept:
             if self.writes and each.job == self.training.job and self._may_delete(each) and not self._is_replaced():
-                manifest.remove_manifest(each.location, "the resume has skipped it, and its directory existed before its save")
+                manifest.remove_manifest(each.location, "the resume has skipped it")
 
     def delete_incomplete(self, step: int, *, resumed: int) -> None:
         """Comes before the Trainer saves that step. A rotation would keep a skipped, incomplete save in place of a usable one.
