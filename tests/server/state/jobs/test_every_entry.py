@@ -2,6 +2,7 @@
 
 import pytest
 
+from raftkv.pb.rendezvous import GATHERING, End
 from raftkv.server.state.jobs import job, rules
 from raftkv.server.state.mvcc import finish
 from raftkv_chaos.sim.checks.job_invariants import check_jobs
@@ -48,6 +49,10 @@ class Observer:
         if status.HasField("preemption"):
             status.preemption.answers = status.preemption.stopped = 0
         status.loopback, status.places, status.needs_readings = "", "", False  # they go with the reason
+        if (
+            status.phase == GATHERING and status.end.kind == End.WORKER_FAILED
+        ):  # like the reason, if an earlier failure is reported
+            status.ClearField("end")
         status.answered = False  # the node learns it from the response
         return status
 
