@@ -6,13 +6,15 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from tests.campaigns import campaign
+
 COMMAND = (sys.executable, "-m", "raftkv_chaos.command", "run")
 
 
 def chaos(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Runs it to the end with the results in `folder`."""
     command = [*COMMAND, "--folder", str(folder), *arguments]
-    return subprocess.run(command, capture_output=True, text=True, timeout=110, check=False)
+    return subprocess.run(command, capture_output=True, text=True, timeout=campaign(110, 400), check=False)
 
 
 def passed(done: subprocess.CompletedProcess[str], folder: Path) -> dict[str, Any]:
