@@ -49,10 +49,8 @@ class Observer:
         if status.HasField("preemption"):
             status.preemption.answers = status.preemption.stopped = 0
         status.loopback, status.places, status.needs_readings = "", "", False  # they go with the reason
-        if (
-            status.phase == GATHERING and status.end.kind == End.WORKER_FAILED
-        ):  # like the reason, if an earlier failure is reported
-            status.ClearField("end")
+        if status.phase == GATHERING and status.end.kind == End.WORKER_FAILED:
+            status.ClearField("end")  # like the reason, it changes if an earlier failure is reported
         status.answered = False  # the node learns it from the response
         return status
 
