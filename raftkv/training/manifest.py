@@ -203,7 +203,7 @@ class Manifest:
 
     @property
     def is_programs(self) -> bool:
-        """Whether it is a scattered save beside files of the program. If a resume skips one, all scattered saves are left alone."""
+        """Whether it is a scattered save beside files of the program. If a resume skips one, it skips earlier scattered ones too."""
         return self.scattered and self.has_other_files
 
     def has_last_file(self) -> bool:

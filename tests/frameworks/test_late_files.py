@@ -295,6 +295,28 @@ def test_a_gathered_save_does_not_lead_over_a_later_one_in_the_programs_director
     assert [*tmp_path.glob("saved/job-*/checkpoint-4")]
 
 
+def test_a_scattered_save_in_the_programs_directory_outlasts_a_fallback_to_a_complete_checkpoint(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, "transformers", save_every=2)
+    job.run(crash=3)
+    (tmp_path / "saved/checkpoint-8/samples").mkdir(parents=True)
+    job.program = scattering
+    job.run(crash=9)
+    for each in tmp_path.glob("saved/checkpoint-*"):
+        os.utime(each, (1, 1))
+    job.program = "transformers"
+    assert "resuming after step 2 " in job.run(crash=7, keep=1).output
+    assert (tmp_path / "saved/checkpoint-8/samples").exists()
+
+
+def test_a_failed_save_does_not_lead_back_to_scattered_saves_of_a_start_from_nothing(beside_samples, tmp_path):
+    beside_samples.run(crash=3, save_every=2)
+    gather(tmp_path)
+    beside_samples.run(crash=9, named=True)
+    lose_final_manifest(tmp_path / "saved/checkpoint-8")
+    (tmp_path / "saved/checkpoint-8/trainer_state.json").unlink()
+    assert "checkpoint-4, which the program names" in beside_samples.run(crash=5, named=True).output
+
+
 def test_a_named_checkpoint_counts_before_scattered_saves_of_a_start_from_nothing(beside_samples, tmp_path):
     beside_samples.run(crash=7, save_every=6)
     gather(tmp_path)

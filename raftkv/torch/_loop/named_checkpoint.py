@@ -54,12 +54,13 @@ def outranks_scattered(named: str, choice: Choice) -> bool:
     """
 
     def decide() -> bool:
-        own = {_resolved(each.location) for each in choice.usable + choice.skipped + choice.refused}
-        if not named or (location := _resolved(absolute(named))) in own or (step := _step_of(location)) is None:
+        location, latest = _resolved(absolute(named)), choice.usable[0]
+        if not named or location in {_resolved(each.location) for each in choice.usable}:
             return False
-        latest = choice.usable[0]
-        is_in_subfolder = not latest.is_in(posixpath.dirname(latest.location))  # only after a start that has named none
-        return is_in_subfolder or step >= latest.step
+        if not latest.is_in(posixpath.dirname(latest.location)):  # only a start that has named none saves to a subfolder
+            return True
+        is_skipped = location in {_resolved(each.location) for each in choice.skipped}
+        return not is_skipped and (_step_of(location) or 0) >= latest.step
 
     return bool(choice.usable) and all(each.scattered for each in choice.usable) and from_first_worker(decide)
 

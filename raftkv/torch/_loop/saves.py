@@ -214,12 +214,15 @@ class Saves:
         return False
 
     def disown_skipped(self) -> None:
-        """Comes before the Trainer saves. See `Manifest.is_programs`."""
-        if not any(each.is_programs for each in self.skipped):
+        """Comes before the Trainer saves. After a start from nothing, it leaves skipped saves to the program for good.
+
+        The latest comes last, because until then it keeps a resume from the earlier ones. See `Manifest.is_programs`.
+        """
+        if self.checkpoints or not any(each.is_programs for each in self.skipped):
             return
         kept = [each for each in self.skipped if each.scattered]
         self.skipped = without(self.skipped, kept)
-        for each in kept:
+        for each in reversed(kept):
             if self.writes and each.job == self.training.job and self._may_delete(each) and not self._is_replaced():
                 manifest.remove_manifest(each.location, "the resume has skipped it")
 
@@ -232,7 +235,7 @@ class Saves:
             return
         others = [each for each in self.skipped if each.step != step and not each.survivor]
         others = [each for each in others if self.checkpoints or not each.follows_save]
-        others = [each for each in others if each.step > resumed]
+        others = [each for each in others if each.step > resumed and not each.is_programs]
         with suppress(ValueError):  # a manifest is just arriving
             current = self._on_disk(others)  # files may have arrived since the resume
             marked = [each for each in current if each.unfinished]
