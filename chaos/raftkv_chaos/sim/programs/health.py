@@ -20,6 +20,11 @@ class HealthModel(DerivedLockModel):
         """By process."""
         return dict.fromkeys(range(len(self.program.delays_s)), "good")
 
+    @cached_property
+    def _hanging_checks(self) -> list[int]:
+        """The process of each."""
+        return []
+
     @action(2, health=("good", "good", "false", "raises", "hangs"))
     async def set_health(self, task: Task, health: str) -> None:
         self.note(task, f"health: {health}")
@@ -37,7 +42,11 @@ class HealthModel(DerivedLockModel):
             if health == "raises":
                 raise ProgramError
             if health == "hangs":
-                await self.runtime.sleep(TTL_S)
+                self._hanging_checks.append(process)
+                try:
+                    await self.runtime.sleep(TTL_S)
+                finally:
+                    self._hanging_checks.remove(process)
             return health == "good"
 
         if check == "watchdog":
@@ -47,6 +56,10 @@ class HealthModel(DerivedLockModel):
         if check == "quick":
             return {"healthy": raftkv.client.HealthCheck(self.runtime.callback(healthy), interval=0.1, failures=1)}
         return {"healthy": self.runtime.callback(healthy)} if check else {}
+
+    def due(self, keys: list[Any]) -> list[str]:
+        """A candidate whose turn has come checks its health once more, and keeps its key until that check times out."""
+        return [] if self._hanging_checks else super().due(keys)
 
     async def stalled(self, judge: Task) -> str:
         for hold in self.holds:
