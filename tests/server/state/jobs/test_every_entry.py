@@ -49,7 +49,7 @@ class Observer:
         if status.HasField("preemption"):
             status.preemption.answers = status.preemption.stopped = 0
         status.loopback, status.places, status.needs_readings = "", "", False  # they go with the reason
-        if status.phase == GATHERING and status.end.kind == End.WORKER_FAILED:
+        if status.phase == GATHERING and status.end.kind in {End.WORKER_FAILED, End.HANG}:
             status.ClearField("end")  # like the reason, it changes if an earlier failure is reported
         status.answered = False  # the node learns it from the response
         return status
