@@ -204,7 +204,7 @@ def test_timeout_at_a_port_of_the_script_names_the_option_that_cures_it(hosts):
         return [(each.wait_for_end(PATIENCE_S), each.log.read_text()) for each in both]
 
     for code, log in launch("local", "max_restarts=1,", "3"):
-        assert (code, "add --rdzv-conf master_addr=rank0" in log, "cause is unknown" in log) == (1, True, False), log
+        assert (code, "add --rdzv-conf master_addr=rank0" in log, "first cause" in log) == (1, True, False), log
     assert [code for code, _ in launch("rank0", "master_addr=rank0,", "120")] == [0, 0]
 
 
