@@ -30,6 +30,7 @@ from raftkv.torch._adapters.transformers_survivor import start_survivor
 from raftkv.torch._adapters.transformers_weights import converting_weights
 from raftkv.torch._loop.agreement import any_worker
 from raftkv.torch._loop.generators import States, get_states, preserved, set_states
+from raftkv.torch._loop.named_checkpoint import instead_of_incomplete
 from raftkv.torch._loop.patching import is_older, replaced, unattached
 from raftkv.torch._loop.program import absolute, in_job, log
 from raftkv.torch._loop.shared_folder import reporting_free_space
@@ -151,6 +152,11 @@ class RaftkvCallback(TrainerCallback):
             folder, trained=[trainer], limit=limit, patterns=_PATTERNS, named=bool(named), find_named=find_named
         )
         self._folder = run.training.folder
+        if (
+            self._resumed is None
+            and (earlier := instead_of_incomplete(find_named, run.training, run.saves.skipped)) is not None
+        ):
+            named = f"{self._folder}/{earlier[0]}" if earlier else None
         if self._resumed is not None:
             named = self._resumed.location
             if named.startswith(f"{self._folder}/"):

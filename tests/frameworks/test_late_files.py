@@ -308,6 +308,42 @@ def test_a_scattered_save_in_the_programs_directory_outlasts_a_fallback_to_a_com
     assert (tmp_path / "saved/checkpoint-8/samples").exists()
 
 
+def test_a_gathered_save_outlasts_a_second_restart_until_its_step_is_trained_again(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, "transformers", save_every=2)
+    job.run(crash=3)
+    for step in (6, 8, 10):
+        (tmp_path / f"saved/checkpoint-{step}/samples").mkdir(parents=True)
+    job.program = scattering
+    job.run(crash=11)
+    job.run(crash=5)
+    gather(tmp_path)
+    os.utime(tmp_path / "saved/checkpoint-8", (2**32, 2**32))
+    job.program = "transformers"
+    assert "resuming after step 4 " in job.run(crash=7, keep=3).output
+    assert (tmp_path / "saved/checkpoint-8/trainer_state.json").exists()
+    job.run(keep=1)
+    assert [each.name for each in tmp_path.glob("saved/checkpoint-*")] == ["checkpoint-12"]
+
+
+@pytest.mark.parametrize("named", [True, "saved/checkpoint-8"])
+def test_naming_the_last_checkpoint_falls_back_while_it_lacks_a_part(endpoints, tmp_path, named):
+    Job(endpoints, tmp_path, "transformers").run(crash=5)
+    (tmp_path / "saved/checkpoint-4" / manifest.NAME).unlink()
+    job = Job(endpoints, tmp_path, scattering)
+    job.run(crash=9, named=True)
+    output = job.run(crash=5, named=named).output
+    assert "checkpoint-8: on another disk is missing" in output
+    assert "resuming from " + str(tmp_path / "saved/checkpoint-4") in output
+    gather(tmp_path)
+    assert "resuming after step 8 " in job.run(crash=9, named=named).output
+
+
+def test_naming_the_last_checkpoint_starts_from_nothing_if_the_first_save_lacks_a_part(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, scattering)
+    job.run(crash=5)
+    assert " trained 1." in job.run(crash=2, named=True).output
+
+
 def test_a_failed_save_does_not_lead_back_to_scattered_saves_of_a_start_from_nothing(beside_samples, tmp_path):
     beside_samples.run(crash=3, save_every=2)
     gather(tmp_path)

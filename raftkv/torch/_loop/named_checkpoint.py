@@ -7,7 +7,7 @@ import json
 import pickletools
 import posixpath
 import zipfile
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import dropwhile, islice
 from pathlib import Path
@@ -63,6 +63,36 @@ def outranks_scattered(named: str, choice: Choice) -> bool:
         return not is_skipped and (_step_of(location) or 0) >= latest.step
 
     return bool(choice.usable) and all(each.scattered for each in choice.usable) and from_first_worker(decide)
+
+
+def instead_of_incomplete(
+    find_named: Callable[[], object], training: Training, skipped: Sequence[Manifest]
+) -> list[str] | None:
+    """For a program that names the Trainer's last checkpoint, which would fail to load at each restart. A collective call.
+
+    Returns the name of the one before, or no name if no save has ever finished. None: the program's choice holds.
+    """
+
+    def decide() -> list[str] | None:
+        found = [each for each in Path(training.folder).glob("checkpoint-*/") if each.name.partition("-")[2].isdecimal()]
+        found.sort(key=lambda each: -int(each.name.partition("-")[2]))
+        if not found or not (named := find_named()) or _resolved(absolute(str(named))) != _resolved(str(found[0])):
+            return None
+        own = {_resolved(each.location): each for each in skipped if not each.is_programs}
+        warnings = []
+        for path in found:
+            saved = own.get(_resolved(str(path)))
+            if saved is None or not (damage := saved.damage(is_shared=training.is_shared)):
+                break
+            warnings.append(f"WARNING: skipping the damaged checkpoint {saved.location}: {damage}")
+        remaining = [each.name for each in found[len(warnings) :]]
+        if not warnings or (not remaining and any(each.follows_save for each in skipped)):
+            return None
+        for warning in warnings:
+            log(warning)
+        return remaining[:1]
+
+    return from_first_worker(decide) if skipped else None
 
 
 def is_outdated(saved: Manifest) -> bool:

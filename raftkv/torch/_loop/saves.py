@@ -245,6 +245,7 @@ class Saves:
     def beyond(self, limit: int, *, only_present: bool = False) -> list[Manifest]:
         """The checkpoints that a limit on their number deletes. `only_present`: for the writer, if the program may delete some."""
         counted = [each for each in self.checkpoints if not (each.survivor or each.is_copy or self.is_protected(each))]
+        counted = [each for each in counted if not each.scattered or each.step <= self.checkpoints[0].step]  # as when skipped
         if only_present:
             counted = [each for each in counted if storage.exists(each.location)]
         if counted:  # of earlier worlds; they may never be superseded
