@@ -57,9 +57,10 @@ class HealthModel(DerivedLockModel):
             return {"healthy": raftkv.client.HealthCheck(self.runtime.callback(healthy), interval=0.1, failures=1)}
         return {"healthy": self.runtime.callback(healthy)} if check else {}
 
-    def due(self, keys: list[Any]) -> list[str]:
+    def have_turn(self, line: list[Any]) -> list[Any]:
         """A candidate whose turn has come checks its health once more, and keeps its key until that check times out."""
-        return [] if self._hanging_checks else super().due(keys)
+        of_others = {hold.held.lease for hold in self.holds if hold.task.process not in self._hanging_checks}
+        return [each for each in super().have_turn(line) if not self._hanging_checks or each.lease in of_others]
 
     async def stalled(self, judge: Task) -> str:
         for hold in self.holds:
