@@ -159,7 +159,9 @@ def test_a_marked_save_stays_if_the_program_has_resumed_from_it(endpoints, tmp_p
         lose_final_manifest(tmp_path / f"saved/checkpoint-{step}")
     job.forget()
     job.program = naming
-    job.run(path=f"saved/checkpoint-{steps[-1]}")
+    if len(steps) == 1:  # a job passes over its first save if that is marked and the last
+        (tmp_path / "saved/checkpoint-100/samples").mkdir(parents=True)
+    assert "which the program names" in job.run(path=f"saved/checkpoint-{steps[-1]}").output
     assert (tmp_path / "saved/checkpoint-4/trainer_state.json").exists()
 
 
@@ -342,6 +344,25 @@ def test_naming_the_last_checkpoint_starts_from_nothing_if_the_first_save_lacks_
     job = Job(endpoints, tmp_path, scattering)
     job.run(crash=5)
     assert " trained 1." in job.run(crash=2, named=True).output
+
+
+def test_naming_the_last_checkpoint_falls_back_from_a_mark_and_from_the_save_that_replaces_it(endpoints, tmp_path):
+    Job(endpoints, tmp_path, "transformers").run(crash=5)
+    (tmp_path / "saved/checkpoint-4" / manifest.NAME).unlink()
+    job = Job(endpoints, tmp_path, scattering, named=True)
+    job.run(crash=9)
+    edit(tmp_path / "saved/checkpoint-8", unfinished=True, scattered=False, files={}, late_files=[], announced=False)
+    for _ in range(2):
+        assert "checkpoint-4, which the program names" in job.run(crash=9).output
+
+
+def test_a_gathered_save_that_the_user_has_edited_and_names_is_loaded(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, scattering)
+    job.run(crash=5)
+    gather(tmp_path)
+    with (tmp_path / "saved/checkpoint-4/trainer_state.json").open("a") as state:
+        state.write("\n")
+    assert "checkpoint-4, which the program names" in job.run(crash=5, named="saved/checkpoint-4").output
 
 
 def test_a_failed_save_does_not_lead_back_to_scattered_saves_of_a_start_from_nothing(beside_samples, tmp_path):

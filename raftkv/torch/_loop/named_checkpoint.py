@@ -68,7 +68,7 @@ def outranks_scattered(named: str, choice: Choice) -> bool:
 def instead_of_incomplete(
     find_named: Callable[[], object], training: Training, skipped: Sequence[Manifest]
 ) -> list[str] | None:
-    """For a program that names the Trainer's last checkpoint, which would fail to load at each restart. A collective call.
+    """For a program that names the Trainer's last checkpoint, whose load may fail at each restart. A collective call.
 
     Returns the name of the one before, or no name if no save has ever finished. None: the program's choice holds.
     """
@@ -81,8 +81,9 @@ def instead_of_incomplete(
         own = {_resolved(each.location): each for each in skipped if not each.is_programs}
         warnings = []
         for path in found:
-            saved = own.get(_resolved(str(path)))
-            if saved is None or not (damage := saved.damage(is_shared=training.is_shared)):
+            if (saved := own.get(_resolved(str(path)))) is None:
+                break
+            if not (damage := "it is marked as unfinished" if saved.unfinished else saved.lack(saved.late_files)):
                 break
             warnings.append(f"WARNING: skipping the damaged checkpoint {saved.location}: {damage}")
         remaining = [each.name for each in found[len(warnings) :]]

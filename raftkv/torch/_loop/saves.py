@@ -205,10 +205,10 @@ class Saves:
         self.delete([*filter(_is_debris, old)], f"it never became usable, and step {complete.step} is complete")
 
     def has_only_parts(self, location: str) -> bool:
-        """Whether that directory was created for a scattered save, and has not changed since. Only the writer knows."""
+        """Whether that directory was created by a mark, or for a scattered save and has not changed since. Only the writer knows."""
         there = [each for each in self.checkpoints + self.skipped if self.writes and each.location == location]
         with suppress(OSError):
-            return any(
+            return any(each.unfinished for each in there) or any(
                 each.scattered and not each.has_other_files and each.files == manifest.summarize(location) for each in there
             )
         return False
