@@ -55,7 +55,7 @@ class Stage(NamedTuple):
 WHOLE_SUITES = (
     *Stage("quick", "test").sharded(2),
     *Stage("slow", "test-slow").sharded(4),
-    *Stage("torch", "test-torch").sharded(3),
+    *Stage("torch", "test-torch").sharded(4),
     *Stage("frameworks", "test-frameworks").sharded(3),
     Stage("gpu", "test-gpu"),
     Stage("jax", "test-jax"),
