@@ -152,11 +152,18 @@ class RaftkvCallback(TrainerCallback):
             folder, trained=[trainer], limit=limit, patterns=_PATTERNS, named=bool(named), find_named=find_named
         )
         self._folder = run.training.folder
+        run.saves.list_marked_files()
         if (
             self._resumed is None
             and (earlier := instead_of_incomplete(find_named, run.training, run.saves.skipped)) is not None
         ):
-            named = f"{self._folder}/{earlier[0]}" if earlier else None
+            if not earlier:  # only the program knows from where it starts without a checkpoint
+                run.saves.set_aside_skipped()
+                raise ConfigError(
+                    f"the checkpoint to resume from is incomplete, and {self._folder} has no earlier one. It is now in skipped-step-*"
+                    " there. Start again without it, or restore its files and pass its new path as resume_from_checkpoint"
+                )
+            named = f"{self._folder}/{earlier[0]}"
         if self._resumed is not None:
             named = self._resumed.location
             if named.startswith(f"{self._folder}/"):

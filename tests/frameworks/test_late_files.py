@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 from functools import partial
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 import torch
 import torch.distributed as dist
 import transformers
+from transformers.trainer_utils import get_last_checkpoint
 
 from raftkv.client import BlockingClient
 from raftkv.torch import checkpoint
@@ -340,10 +342,52 @@ def test_naming_the_last_checkpoint_falls_back_while_it_lacks_a_part(endpoints, 
     assert "resuming after step 8 " in job.run(crash=9, named=named).output
 
 
-def test_naming_the_last_checkpoint_starts_from_nothing_if_the_first_save_lacks_a_part(endpoints, tmp_path):
-    job = Job(endpoints, tmp_path, scattering)
+def naming_the_last(*, otherwise, **options):
+    scattering(named=get_last_checkpoint("saved") or otherwise, **options)
+
+
+@pytest.mark.parametrize(("otherwise", "first"), [(None, 1), ("seed", 5)])
+def test_a_program_chooses_again_if_the_last_checkpoint_is_incomplete_and_the_only_one(endpoints, tmp_path, otherwise, first):
+    Job(endpoints, tmp_path, "transformers").run(crash=5)
+    (tmp_path / "saved/checkpoint-4" / manifest.NAME).unlink()
+    (tmp_path / "saved/checkpoint-4").rename(tmp_path / "seed")
+    job = Job(endpoints, tmp_path, naming_the_last, otherwise=otherwise)
+    job.run(crash=9)
+    saves = [manifest.summarize(str(each)) for each in sorted(tmp_path.glob("saved/checkpoint-*"))]
+    assert " trained " not in job.run(fails=True).output
+    assert re.search(r" trained (\d+)\.", job.run(crash=7).output)[1] == str(first)
+    assert [manifest.summarize(str(each)) for each in sorted(tmp_path.glob("saved/skipped-*"))] == saves
+
+
+def test_the_only_save_of_a_training_that_began_at_a_named_checkpoint_stays_if_it_is_marked(endpoints, tmp_path):
+    Job(endpoints, tmp_path, "transformers").run(crash=5)
+    (tmp_path / "saved/checkpoint-4" / manifest.NAME).unlink()
+    job = Job(endpoints, tmp_path, naming, path=True, keep=1)
+    job.run(crash=9)
+    lose_final_manifest(tmp_path / "saved/checkpoint-8")
+    job.forget()
+    assert "skipped-step-8" in job.run(fails=True).output
+    (kept,) = tmp_path.glob("saved/skipped-step-8-*")
+    assert " trained 9." in job.run(path=str(kept), notice=9).output.partition(" trained 8.")[0]
+
+
+def test_naming_the_last_checkpoint_falls_back_after_a_kill_in_the_save_that_overwrites_it(endpoints, tmp_path):
+    Job(endpoints, tmp_path, "transformers").run(crash=5)
+    (tmp_path / "saved/checkpoint-4" / manifest.NAME).unlink()
+    job = Job(endpoints, tmp_path, scattering, named=True)
+    job.run(crash=9)
+    (tmp_path / "saved/checkpoint-8/on another disk").write_text("part")
+    os.truncate(tmp_path / "saved/checkpoint-8/optimizer.pt", 100)
+    assert "checkpoint-4, which the program names" in job.run(crash=5).output
+
+
+def test_files_that_the_program_adds_to_a_marked_save_outlast_the_scattered_save_that_replaces_it(endpoints, tmp_path):
+    job, samples = Job(endpoints, tmp_path, scattering), tmp_path / "saved/checkpoint-4/samples"
     job.run(crash=5)
-    assert " trained 1." in job.run(crash=2, named=True).output
+    edit(samples.parent, unfinished=True, scattered=False, files={}, late_files=[], announced=False)
+    job.run(crash=5, before_optimizer=lambda _: samples.write_text("of an evaluation"))
+    job.run(crash=3, save_every=2)
+    assert samples.exists()
 
 
 def test_naming_the_last_checkpoint_falls_back_from_a_mark_and_from_the_save_that_replaces_it(endpoints, tmp_path):

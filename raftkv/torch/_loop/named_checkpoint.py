@@ -70,7 +70,7 @@ def instead_of_incomplete(
 ) -> list[str] | None:
     """For a program that names the Trainer's last checkpoint, whose load may fail at each restart. A collective call.
 
-    Returns the name of the one before, or no name if no save has ever finished. None: the program's choice holds.
+    Returns the name of the one before, or no name if there is none and no save is known to have finished. None: the program's choice holds.
     """
 
     def decide() -> list[str] | None:
@@ -83,11 +83,11 @@ def instead_of_incomplete(
         for path in found:
             if (saved := own.get(_resolved(str(path)))) is None:
                 break
-            if not (damage := "it is marked as unfinished" if saved.unfinished else saved.lack(saved.late_files)):
+            if not (damage := "it is marked as unfinished" if saved.unfinished else saved.lack(saved.needed_files())):
                 break
             warnings.append(f"WARNING: skipping the damaged checkpoint {saved.location}: {damage}")
         remaining = [each.name for each in found[len(warnings) :]]
-        if not warnings or (not remaining and any(each.follows_save for each in skipped)):
+        if not warnings or (not remaining and any(each.follows_save or each.job != training.job for each in skipped)):
             return None
         for warning in warnings:
             log(warning)

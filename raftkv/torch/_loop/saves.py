@@ -9,6 +9,7 @@ stays until it is complete or overdue.
 
 import posixpath
 import re
+import shutil
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -204,14 +205,30 @@ class Saves:
         self.skipped = without(self.skipped, old)
         self.delete([*filter(_is_debris, old)], f"it never became usable, and step {complete.step} is complete")
 
+    def list_marked_files(self) -> None:
+        """Comes before the program's callbacks run, so that `has_only_parts` notices what they add to a marked save."""
+        for index, each in enumerate(self.skipped):
+            if self.writes and each.unfinished:
+                with suppress(OSError):
+                    self.skipped[index] = replace(each, files=manifest.summarize(each.location))
+
     def has_only_parts(self, location: str) -> bool:
-        """Whether that directory was created by a mark, or for a scattered save and has not changed since. Only the writer knows."""
+        """Whether that directory was created by a mark or for a scattered save, and has not changed since. Only the writer knows."""
         there = [each for each in self.checkpoints + self.skipped if self.writes and each.location == location]
         with suppress(OSError):
-            return any(each.unfinished for each in there) or any(
-                each.scattered and not each.has_other_files and each.files == manifest.summarize(location) for each in there
-            )
+            created = [each for each in there if each.unfinished or (each.scattered and not each.has_other_files)]
+            return any(each.files == manifest.summarize(location) for each in created)
         return False
+
+    def set_aside_skipped(self) -> None:
+        """Leaves the Trainer's skipped saves to the user, under names that no search for the last checkpoint finds. Collective."""
+        folder = self.training.folder
+        for each in self.skipped:
+            if self.writes and each.location == f"{folder}/checkpoint-{each.step}" and not self._is_replaced():
+                aside = f"{folder}/skipped-step-{each.step}-world-{self.world}"
+                with suppress(FileNotFoundError):  # with save_on_each_node, another node may have moved it
+                    manifest.remove_manifest(shutil.move(each.location, aside), f"it was the incomplete {each.location}")
+        any_worker(False)  # a worker that ends would have the writer killed
 
     def disown_skipped(self) -> None:
         """Comes before the Trainer saves. After a start from nothing, it leaves skipped saves to the program for good.
