@@ -190,9 +190,13 @@ from raftkv.server.storage.engine import Batch, Table
 from raftkv.server.storage.rocks import RocksEngine
 from raftkv.server.storage.rocks_options import RocksOptions
 
-def live(data, rng):
-    "Reports the counter that it finds, and then each one that is synced."
+def live(data, rng, spares_start):
+    "Reports the counter that it finds, and then each one that is synced. On a slow machine, a start outlasts most timers."
+    seconds = rng.uniform(0.001, 0.15)
+    signal.setitimer(signal.ITIMER_PROF, 0 if spares_start else seconds)
     engine = RocksEngine(data, RocksOptions(write_buffer_bytes=4 << 20))
+    if spares_start:
+        signal.setitimer(signal.ITIMER_PROF, seconds)
     (counter,) = {int(engine.get(table, b"counter") or 0) for table in (Table.META, Table.LOG, Table.AUTH)}
     os.write(1, b"%d " % counter)
     threading.Thread(target=lambda: [engine.check_files() for _ in range(50)]).start()
@@ -217,8 +221,7 @@ threading.excepthook = lambda raised: print(raised, file=sys.stderr) or os._exit
 for seed in sys.stdin:
     if not (child := os.fork()):
         rng, sys.stdout = random.Random(seed), sys.stderr
-        signal.setitimer(signal.ITIMER_PROF, rng.uniform(0.001, 0.15))
-        live(sys.argv[1], rng)
+        live(sys.argv[1], rng, int(seed) % 5 == 4)
         os._exit(0)
     print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), flush=True)
 """
