@@ -37,6 +37,7 @@ _SCALARS: dict[int, Value] = {
     _TYPES.TYPE_INT64: _signed(64),
     _TYPES.TYPE_SINT64: _signed(64),
     _TYPES.TYPE_INT32: _signed(32),
+    _TYPES.TYPE_SINT32: _signed(32),
     _TYPES.TYPE_UINT64: _unsigned(64),
     _TYPES.TYPE_FIXED64: _unsigned(64),
     _TYPES.TYPE_UINT32: _unsigned(32),

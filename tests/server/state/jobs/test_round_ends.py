@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import End
-from raftkv.round_end.compat import CONNECTION_ERROR, ROUND_START_MS, from_sentence
+from raftkv.round_end.compat import CONNECTION_ERROR, ROUND_START_MS, end_of, from_sentence
 from raftkv.round_end.record import row_of, sentence
 from raftkv.server.state.jobs import rules
 from raftkv.server.state.jobs.texts import escaped, words_of
@@ -106,7 +106,8 @@ def test_adapter_finds_the_record_in_its_sentence(seed):
         status = machine.machine.rendezvous.standing(JOB, "")
         end, found = status.end, from_sentence(status.reason)
         assert sentence(found) == status.reason
-        if end.kind not in {End.CLOSED, End.WRONG_SIZE, End.TOO_FEW_NODES} and end.limit.kind != End.Limit.HANGS:
+        is_for_hangs = end_of(status).limit.kind == End.Limit.HANGS  # without a record if no round has ended
+        if end.kind not in {End.CLOSED, End.WRONG_SIZE, End.TOO_FEW_NODES} and not is_for_hangs:
             assert (found.kind, found.limit, found.wait, found.reopened) == (end.kind, end.limit, end.wait, end.reopened)
 
 
