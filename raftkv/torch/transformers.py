@@ -22,7 +22,7 @@ from transformers import (
 from transformers.trainer import TRAINER_STATE_NAME
 from transformers.trainer_utils import PREFIX_CHECKPOINT_DIR, get_last_checkpoint
 
-from raftkv.errors import ConfigError
+from raftkv.errors import ArgumentError, ConfigError
 from raftkv.torch._adapters import transformers_private as private
 from raftkv.torch._adapters.transformers_data import OLDEST, TrainerData
 from raftkv.torch._adapters.transformers_state import gather_shards, load_and_verify, load_generators, write_digests
@@ -33,6 +33,7 @@ from raftkv.torch._loop.generators import States, get_states, preserved, set_sta
 from raftkv.torch._loop.named_checkpoint import instead_of_incomplete
 from raftkv.torch._loop.patching import is_older, replaced, unattached
 from raftkv.torch._loop.program import absolute, in_job, log
+from raftkv.torch._loop.saves import SKIPPED
 from raftkv.torch._loop.shared_folder import reporting_free_space
 from raftkv.torch._loop.state import parts_of
 from raftkv.torch._loop.torch_private import check_for_optimizers, check_for_training
@@ -159,9 +160,9 @@ class RaftkvCallback(TrainerCallback):
         ):
             if not earlier:  # only the program knows from where it starts without a checkpoint
                 run.saves.set_aside_skipped()
-                raise ConfigError(
-                    f"the checkpoint to resume from is incomplete, and {self._folder} has no earlier one. It is now in skipped-step-*"
-                    " there. Start again without it, or restore its files and pass its new path as resume_from_checkpoint"
+                raise ArgumentError(  # a ValueError, as the Trainer's for a missing checkpoint
+                    f"the checkpoint to resume from is incomplete, and has no earlier one. It is now in {self._folder}/{SKIPPED}."
+                    " Start again without it, or restore its files and pass its new path as resume_from_checkpoint"
                 )
             named = f"{self._folder}/{earlier[0]}"
         if self._resumed is not None:

@@ -17,6 +17,7 @@ from transformers.trainer_utils import get_last_checkpoint
 from raftkv.client import BlockingClient
 from raftkv.torch import checkpoint
 from raftkv.torch._loop.program import this_program
+from raftkv.torch._loop.saves import Saves
 from raftkv.torch._loop.shared_folder import Parts
 from raftkv.training import manifest
 from raftkv.training.late_files import Wait
@@ -161,8 +162,7 @@ def test_a_marked_save_stays_if_the_program_has_resumed_from_it(endpoints, tmp_p
         lose_final_manifest(tmp_path / f"saved/checkpoint-{step}")
     job.forget()
     job.program = naming
-    if len(steps) == 1:  # a job passes over its first save if that is marked and the last
-        (tmp_path / "saved/checkpoint-100/samples").mkdir(parents=True)
+    (tmp_path / "saved/checkpoint-100/samples").mkdir(parents=True)  # a job passes over a marked save that is the last
     assert "which the program names" in job.run(path=f"saved/checkpoint-{steps[-1]}").output
     assert (tmp_path / "saved/checkpoint-4/trainer_state.json").exists()
 
@@ -342,6 +342,10 @@ def test_naming_the_last_checkpoint_falls_back_while_it_lacks_a_part(endpoints, 
     assert "resuming after step 8 " in job.run(crash=9, named=named).output
 
 
+def first_step(world):
+    return int(re.search(r" trained (\d+)\.", world.output)[1])
+
+
 def naming_the_last(*, otherwise, **options):
     scattering(named=get_last_checkpoint("saved") or otherwise, **options)
 
@@ -355,8 +359,9 @@ def test_a_program_chooses_again_if_the_last_checkpoint_is_incomplete_and_the_on
     job.run(crash=9)
     saves = [manifest.summarize(str(each)) for each in sorted(tmp_path.glob("saved/checkpoint-*"))]
     assert " trained " not in job.run(fails=True).output
-    assert re.search(r" trained (\d+)\.", job.run(crash=7).output)[1] == str(first)
-    assert [manifest.summarize(str(each)) for each in sorted(tmp_path.glob("saved/skipped-*"))] == saves
+    assert not [each for each in os.listdir(tmp_path / "saved") if not each.startswith(".")]  # noqa: PTH208  # as programs look
+    assert first_step(job.run(crash=7)) == first
+    assert [manifest.summarize(str(each)) for each in sorted(tmp_path.glob("saved/.raftkv-skipped/*"))] == saves
 
 
 def test_the_only_save_of_a_training_that_began_at_a_named_checkpoint_stays_if_it_is_marked(endpoints, tmp_path):
@@ -366,9 +371,70 @@ def test_the_only_save_of_a_training_that_began_at_a_named_checkpoint_stays_if_i
     job.run(crash=9)
     lose_final_manifest(tmp_path / "saved/checkpoint-8")
     job.forget()
-    assert "skipped-step-8" in job.run(fails=True).output
-    (kept,) = tmp_path.glob("saved/skipped-step-8-*")
-    assert " trained 9." in job.run(path=str(kept), notice=9).output.partition(" trained 8.")[0]
+    assert ".raftkv-skipped/step-8" in job.run(fails=True).output
+    (kept,) = tmp_path.glob("saved/.raftkv-skipped/step-8-*")
+    assert first_step(job.run(path=str(kept), notice=9)) == 9
+
+
+def test_a_program_that_catches_the_error_for_a_missing_checkpoint_trains_at_once(endpoints, tmp_path):
+    def trying(**options):
+        def train(trainer):
+            try:
+                trainer.train(resume_from_checkpoint=True)
+            except ValueError:
+                trainer.train()
+
+        attach = programs.raftkv.torch.transformers.attach
+        programs.raftkv.torch.transformers.attach = lambda trainer, **_: SimpleNamespace(train=partial(train, attach(trainer)))
+        scattering(**options)
+
+    job = Job(endpoints, tmp_path, trying)
+    job.run(crash=5)
+    assert first_step(job.run(crash=2)) == 1
+
+
+def test_a_program_chooses_again_after_it_has_archived_its_finished_saves(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, "transformers")
+    job.run(crash=9)
+    (tmp_path / "saved/checkpoint-4").rename(tmp_path / "archive")
+    lose_final_manifest(tmp_path / "saved/checkpoint-8")
+    (tmp_path / "saved/checkpoint-8/model.safetensors").unlink()
+    job.forget()
+    job.program = naming_the_last
+    job.run(otherwise="archive", fails=True)
+    assert first_step(job.run(otherwise="archive", crash=7)) == 5
+
+
+def test_a_named_save_is_loaded_if_its_manifest_arrives_after_the_resume_has_skipped_it(endpoints, tmp_path):
+    def with_late_manifest(**options):
+        begin = Saves.begin
+        Saves.begin = lambda *args: (path.write_text(final), begin(*args))
+        naming(True, **options)
+
+    job, path = Job(endpoints, tmp_path, "transformers"), tmp_path / "saved/checkpoint-4" / manifest.NAME
+    job.run(crash=5)
+    final = path.read_text()
+    lose_final_manifest(path.parent)
+    job.forget()
+    job.program = with_late_manifest
+    assert first_step(job.run(crash=7)) == 5
+
+
+def test_a_users_copy_of_a_scattered_save_stays(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, scattering)
+    job.run(crash=5)
+    shutil.copytree(tmp_path / "saved/checkpoint-4", tmp_path / "saved/backup")
+    job.run(crash=3, save_every=2)
+    assert (tmp_path / "saved/backup/trainer_state.json").exists()
+
+
+def test_files_that_the_program_adds_to_a_marked_save_stay_if_another_step_is_saved(endpoints, tmp_path):
+    job, samples = Job(endpoints, tmp_path, "transformers", keep=None), tmp_path / "saved/checkpoint-4/samples"
+    job.run(crash=5)
+    lose_final_manifest(samples.parent)
+    job.forget()
+    job.run(crash=7, save_every=6, before_optimizer=lambda _: samples.write_text("of an evaluation"))
+    assert samples.exists()
 
 
 def test_naming_the_last_checkpoint_falls_back_after_a_kill_in_the_save_that_overwrites_it(endpoints, tmp_path):

@@ -16,7 +16,7 @@ from raftkv.client.jobs.worker import adopted_member
 from raftkv.torch._loop.agreement import from_first_worker
 from raftkv.torch._loop.program import absolute, log
 from raftkv.torch._loop.records import job_to_continue
-from raftkv.training import storage
+from raftkv.training import manifest, storage
 from raftkv.training.manifest import Manifest
 from raftkv.training.resume import Choice, Training, saved_by
 
@@ -70,7 +70,7 @@ def instead_of_incomplete(
 ) -> list[str] | None:
     """For a program that names the Trainer's last checkpoint, whose load may fail at each restart. A collective call.
 
-    Returns the name of the one before, or no name if there is none and no save is known to have finished. None: the program's choice holds.
+    Returns the name of the one before, or no name if there is none. None: the program's choice holds.
     """
 
     def decide() -> list[str] | None:
@@ -83,11 +83,13 @@ def instead_of_incomplete(
         for path in found:
             if (saved := own.get(_resolved(str(path)))) is None:
                 break
+            with suppress(ValueError):  # the final manifest may have arrived since the resume, or be just arriving
+                saved = manifest.read(saved.location) or saved
             if not (damage := "it is marked as unfinished" if saved.unfinished else saved.lack(saved.needed_files())):
                 break
             warnings.append(f"WARNING: skipping the damaged checkpoint {saved.location}: {damage}")
         remaining = [each.name for each in found[len(warnings) :]]
-        if not warnings or (not remaining and any(each.follows_save or each.job != training.job for each in skipped)):
+        if not warnings or (not remaining and any(each.job != training.job for each in skipped)):
             return None
         for warning in warnings:
             log(warning)

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import takewhile
+from pathlib import Path
 from typing import Any
 
 import torch.distributed as dist
@@ -26,6 +27,9 @@ from raftkv.training import manifest, rotated, storage
 from raftkv.training.late_files import STORAGE_TIMEOUT, TRAINER_STATE
 from raftkv.training.manifest import ACCEPTED, OFFERED, START, Manifest, Progress
 from raftkv.training.resume import Choice, Training, manifests_in, without
+
+SKIPPED = ".raftkv-skipped"
+"""The folder for saves that are set aside. It is hidden, because programs take any visible entry for a checkpoint."""
 
 
 class Saves:
@@ -225,7 +229,8 @@ class Saves:
         folder = self.training.folder
         for each in self.skipped:
             if self.writes and each.location == f"{folder}/checkpoint-{each.step}" and not self._is_replaced():
-                aside = f"{folder}/skipped-step-{each.step}-world-{self.world}"
+                Path(folder, SKIPPED).mkdir(exist_ok=True)
+                aside = f"{folder}/{SKIPPED}/step-{each.step}-world-{self.world}"
                 with suppress(FileNotFoundError):  # with save_on_each_node, another node may have moved it
                     manifest.remove_manifest(shutil.move(each.location, aside), f"it was the incomplete {each.location}")
         any_worker(False)  # a worker that ends would have the writer killed
@@ -250,12 +255,12 @@ class Saves:
         """
         if not self.writes:
             return
-        others = [each for each in self.skipped if each.step != step and not each.survivor]
+        others = [each for each in self.skipped if each.step != step and not (each.survivor or each.is_copy)]
         others = [each for each in others if self.checkpoints or not each.follows_save]
         others = [each for each in others if each.step > resumed and not each.is_programs]
         with suppress(ValueError):  # a manifest is just arriving
             current = self._on_disk(others)  # files may have arrived since the resume
-            marked = [each for each in current if each.unfinished]
+            marked = [each for each in current if each.unfinished and self.has_only_parts(each.location)]
             scattered = [each for each in current if each.scattered and each.step > step and each.lack(each.late_files)]
             self.delete(marked + scattered, f"it is still incomplete, and the training has gone on to save step {step}")
 
