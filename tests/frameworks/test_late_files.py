@@ -390,7 +390,9 @@ def test_a_program_that_catches_the_error_for_a_missing_checkpoint_trains_at_onc
 
     job = Job(endpoints, tmp_path, trying)
     job.run(crash=5)
-    assert first_step(job.run(crash=2)) == 1
+    world = job.run(crash=5)
+    assert first_step(world) == 1
+    assert "overwriting" not in world.output
 
 
 def test_a_program_chooses_again_after_it_has_archived_its_finished_saves(endpoints, tmp_path):
@@ -420,11 +422,12 @@ def test_a_named_save_is_loaded_if_its_manifest_arrives_after_the_resume_has_ski
     assert first_step(job.run(crash=7)) == 5
 
 
-def test_a_users_copy_of_a_scattered_save_stays(endpoints, tmp_path):
+@pytest.mark.parametrize("save_every", [2, 1], ids=["an earlier step", "beyond the limit"])
+def test_a_users_copy_of_a_scattered_save_stays(endpoints, tmp_path, save_every):
     job = Job(endpoints, tmp_path, scattering)
     job.run(crash=5)
     shutil.copytree(tmp_path / "saved/checkpoint-4", tmp_path / "saved/backup")
-    job.run(crash=3, save_every=2)
+    job.run(crash=3 if save_every == 2 else 8, save_every=save_every)
     assert (tmp_path / "saved/backup/trainer_state.json").exists()
 
 
@@ -516,6 +519,24 @@ def test_a_scattered_save_in_place_of_another_gets_its_own_manifest_and_is_delet
     assert manifest.read(str(tmp_path / "saved/checkpoint-4")).serial == 2
     job.run(crash=3, save_every=2)
     assert not (tmp_path / "saved/checkpoint-4").exists()
+
+
+def test_a_marked_save_with_an_added_file_takes_no_place_in_a_programs_own_rotation(endpoints, tmp_path):
+    def rotate(*_, **__):
+        for each in sorted(Path("saved").glob("checkpoint-*"), key=lambda each: int(each.name.partition("-")[2]))[:-1]:
+            shutil.rmtree(each)
+
+    def evaluated(**options):
+        transformers.Trainer._rotate_checkpoints = rotate
+        programs.Script(before_optimizer=lambda step: step == 5 and result.touch(), keep=1, **options).run("transformers")
+
+    job, result = Job(endpoints, tmp_path, "transformers"), tmp_path / "saved/checkpoint-8/result"
+    job.run(crash=9)
+    lose_final_manifest(result.parent)
+    job.program = evaluated
+    job.run(notice=6)
+    assert [each.name for each in tmp_path.glob("saved/checkpoint-*")] == ["checkpoint-6"]
+    assert [*tmp_path.glob("saved/.raftkv-skipped/step-8-*/result")]
 
 
 def test_the_trainers_limit_counts_a_damaged_checkpoint(endpoints, tmp_path):

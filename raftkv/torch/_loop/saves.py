@@ -226,14 +226,21 @@ class Saves:
 
     def set_aside_skipped(self) -> None:
         """Leaves the Trainer's skipped saves to the user, under names that no search for the last checkpoint finds. Collective."""
+        self._set_aside(self.skipped)
+        any_worker(False)  # a worker that ends would have the writer killed
+
+    def _set_aside(self, skipped: Sequence[Manifest]) -> None:
         folder = self.training.folder
-        for each in self.skipped:
-            if self.writes and each.location == f"{folder}/checkpoint-{each.step}" and not self._is_replaced():
+        moved = [
+            each for each in skipped if each.job == self.training.job and each.location == f"{folder}/checkpoint-{each.step}"
+        ]
+        self.skipped = without(self.skipped, moved)
+        for each in moved:
+            if self.writes and not self._is_replaced():
                 Path(folder, SKIPPED).mkdir(exist_ok=True)
                 aside = f"{folder}/{SKIPPED}/step-{each.step}-world-{self.world}"
                 with suppress(FileNotFoundError):  # with save_on_each_node, another node may have moved it
                     manifest.remove_manifest(shutil.move(each.location, aside), f"it was the incomplete {each.location}")
-        any_worker(False)  # a worker that ends would have the writer killed
 
     def disown_skipped(self) -> None:
         """Comes before the Trainer saves. After a start from nothing, it leaves skipped saves to the program for good.
@@ -252,6 +259,7 @@ class Saves:
         """Comes before the Trainer saves that step. A rotation would keep a skipped, incomplete save in place of a usable one.
 
         It stays if it is all that remains of finished saves, or if the training has `resumed` after its step: it may be the best.
+        A marked one with added files stays too, but is set aside if a rotation by step would take it for the latest.
         """
         if not self.writes:
             return
@@ -263,6 +271,7 @@ class Saves:
             marked = [each for each in current if each.unfinished and self.has_only_parts(each.location)]
             scattered = [each for each in current if each.scattered and each.step > step and each.lack(each.late_files)]
             self.delete(marked + scattered, f"it is still incomplete, and the training has gone on to save step {step}")
+            self._set_aside([each for each in without(current, marked) if each.unfinished and each.step > step])
 
     def beyond(self, limit: int, *, only_present: bool = False) -> list[Manifest]:
         """The checkpoints that a limit on their number deletes. `only_present`: for the writer, if the program may delete some."""
@@ -271,7 +280,7 @@ class Saves:
         if only_present:
             counted = [each for each in counted if storage.exists(each.location)]
         if counted:  # of earlier worlds; they may never be superseded
-            passed = [each for each in self.skipped if each.scattered and each.step <= counted[0].step]
+            passed = [each for each in self.skipped if each.scattered and not each.is_copy and each.step <= counted[0].step]
             counted += [each for each in passed if self.writes and each.lack(each.late_files)]
         return counted[limit:]
 
