@@ -154,6 +154,7 @@ class RaftkvCallback(TrainerCallback):
         )
         self._folder = run.training.folder
         run.saves.list_marked_files()
+        any_worker(False)  # each worker may look for the last checkpoint, so the failed saves must be gone
         if (
             self._resumed is None
             and (earlier := instead_of_incomplete(find_named, run.training, run.saves.skipped)) is not None

@@ -4,6 +4,8 @@ import json
 import os
 import re
 import shutil
+import sys
+import time
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -376,19 +378,50 @@ def test_the_only_save_of_a_training_that_began_at_a_named_checkpoint_stays_if_i
     assert first_step(job.run(path=str(kept), notice=9)) == 9
 
 
+def trying(program, **options):
+    def train(trainer):
+        try:
+            trainer.train(resume_from_checkpoint=True)
+        except ValueError:
+            trainer.train()
+
+    attach = programs.raftkv.torch.transformers.attach
+    programs.raftkv.torch.transformers.attach = lambda trainer, **_: SimpleNamespace(train=partial(train, attach(trainer)))
+    program(**options)
+
+
+def test_no_worker_takes_a_failed_save_for_the_last_checkpoint_while_the_first_deletes_it(endpoints, tmp_path):
+    def with_slow_deletion(**options):
+        remove = manifest.remove
+        manifest.remove = lambda *args: (time.sleep(0.5), remove(*args))
+        programs.Script(**options).run("transformers")
+
+    job = Job(endpoints, tmp_path, partial(trying, with_slow_deletion))
+    job.run(2, crash=5)
+    lose_final_manifest(tmp_path / "saved/checkpoint-4")
+    (tmp_path / "saved/checkpoint-4/trainer_state.json").unlink()
+    job.forget()
+    assert first_step(job.run(2)) == 1
+
+
+def test_a_save_is_set_aside_on_a_mount_that_renames_only_files_and_has_no_modes(endpoints, tmp_path):
+    def refuse(event, args):
+        if event in {"os.rename", "os.chmod"} and "saved" in str(args[0]) and Path(args[0]).is_dir():
+            raise PermissionError
+
+    def mounted(**options):
+        sys.addaudithook(refuse)
+        trying(scattering, **options)
+
+    job = Job(endpoints, tmp_path, mounted)
+    job.run(crash=5)
+    files = manifest.summarize(str(tmp_path / "saved/checkpoint-4"))
+    assert " trained 1." in job.run(crash=2).output
+    assert [manifest.summarize(str(each)) for each in tmp_path.glob("saved/.raftkv-skipped/*")] == [files]
+
+
 def test_a_program_that_catches_the_error_for_a_missing_checkpoint_trains_at_once(endpoints, tmp_path):
-    def trying(**options):
-        def train(trainer):
-            try:
-                trainer.train(resume_from_checkpoint=True)
-            except ValueError:
-                trainer.train()
-
-        attach = programs.raftkv.torch.transformers.attach
-        programs.raftkv.torch.transformers.attach = lambda trainer, **_: SimpleNamespace(train=partial(train, attach(trainer)))
-        scattering(**options)
-
-    job = Job(endpoints, tmp_path, trying)
+    job = Job(endpoints, tmp_path, partial(trying, scattering))
     job.run(crash=5)
     world = job.run(crash=5)
     assert first_step(world) == 1
@@ -521,22 +554,26 @@ def test_a_scattered_save_in_place_of_another_gets_its_own_manifest_and_is_delet
     assert not (tmp_path / "saved/checkpoint-4").exists()
 
 
-def test_a_marked_save_with_an_added_file_takes_no_place_in_a_programs_own_rotation(endpoints, tmp_path):
+@pytest.mark.parametrize("has_subfolder", [False, True])
+def test_a_marked_save_with_an_added_file_takes_no_place_in_a_programs_own_rotation(endpoints, tmp_path, has_subfolder):
     def rotate(*_, **__):
-        for each in sorted(Path("saved").glob("checkpoint-*"), key=lambda each: int(each.name.partition("-")[2]))[:-1]:
+        for each in sorted(folder.glob("checkpoint-*"), key=lambda each: int(each.name.partition("-")[2]))[:-1]:
             shutil.rmtree(each)
 
     def evaluated(**options):
         transformers.Trainer._rotate_checkpoints = rotate
         programs.Script(before_optimizer=lambda step: step == 5 and result.touch(), keep=1, **options).run("transformers")
 
-    job, result = Job(endpoints, tmp_path, "transformers"), tmp_path / "saved/checkpoint-8/result"
+    if has_subfolder:
+        Job(endpoints, tmp_path, "transformers").run(crash=5)
+    job = Job(endpoints, tmp_path, "transformers")
     job.run(crash=9)
+    (last,) = tmp_path.glob("saved/**/checkpoint-8")
+    folder, result = last.parent, last / "result"
     lose_final_manifest(result.parent)
     job.program = evaluated
     job.run(notice=6)
-    assert [each.name for each in tmp_path.glob("saved/checkpoint-*")] == ["checkpoint-6"]
-    assert [*tmp_path.glob("saved/.raftkv-skipped/step-8-*/result")]
+    assert [each.name for each in folder.glob("checkpoint-*")] == ["checkpoint-6"]
 
 
 def test_the_trainers_limit_counts_a_damaged_checkpoint(endpoints, tmp_path):

@@ -9,7 +9,6 @@ stays until it is complete or overdue.
 
 import posixpath
 import re
-import shutil
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -226,21 +225,17 @@ class Saves:
 
     def set_aside_skipped(self) -> None:
         """Leaves the Trainer's skipped saves to the user, under names that no search for the last checkpoint finds. Collective."""
-        self._set_aside(self.skipped)
-        any_worker(False)  # a worker that ends would have the writer killed
-
-    def _set_aside(self, skipped: Sequence[Manifest]) -> None:
         folder = self.training.folder
-        moved = [
-            each for each in skipped if each.job == self.training.job and each.location == f"{folder}/checkpoint-{each.step}"
-        ]
+        moved = [each for each in self.skipped if each.location == f"{folder}/checkpoint-{each.step}"]
         self.skipped = without(self.skipped, moved)
         for each in moved:
             if self.writes and not self._is_replaced():
-                Path(folder, SKIPPED).mkdir(exist_ok=True)
-                aside = f"{folder}/{SKIPPED}/step-{each.step}-world-{self.world}"
+                aside = Path(folder, SKIPPED, f"step-{each.step}-world-{self.world}")
+                aside.parent.mkdir(exist_ok=True)
                 with suppress(FileNotFoundError):  # with save_on_each_node, another node may have moved it
-                    manifest.remove_manifest(shutil.move(each.location, aside), f"it was the incomplete {each.location}")
+                    _move(Path(each.location), aside)
+                    manifest.remove_manifest(str(aside), f"it was the incomplete {each.location}")
+        any_worker(False)  # a worker that ends would have the writer killed
 
     def disown_skipped(self) -> None:
         """Comes before the Trainer saves. After a start from nothing, it leaves skipped saves to the program for good.
@@ -259,7 +254,7 @@ class Saves:
         """Comes before the Trainer saves that step. A rotation would keep a skipped, incomplete save in place of a usable one.
 
         It stays if it is all that remains of finished saves, or if the training has `resumed` after its step: it may be the best.
-        A marked one with added files stays too, but is set aside if a rotation by step would take it for the latest.
+        A marked one stays too if the training has passed its step and files were added, as a callback may do at that step.
         """
         if not self.writes:
             return
@@ -268,10 +263,9 @@ class Saves:
         others = [each for each in others if each.step > resumed and not each.is_programs]
         with suppress(ValueError):  # a manifest is just arriving
             current = self._on_disk(others)  # files may have arrived since the resume
-            marked = [each for each in current if each.unfinished and self.has_only_parts(each.location)]
+            marked = [each for each in current if each.unfinished and (each.step > step or self.has_only_parts(each.location))]
             scattered = [each for each in current if each.scattered and each.step > step and each.lack(each.late_files)]
             self.delete(marked + scattered, f"it is still incomplete, and the training has gone on to save step {step}")
-            self._set_aside([each for each in without(current, marked) if each.unfinished and each.step > step])
 
     def beyond(self, limit: int, *, only_present: bool = False) -> list[Manifest]:
         """The checkpoints that a limit on their number deletes. `only_present`: for the writer, if the program may delete some."""
@@ -419,6 +413,19 @@ class Saves:
         """A folder in which this training neither overwrites nor rotates the checkpoints of others."""
         name = re.sub(r"[^\w.-]", "_", f"job-{self.training.job}-{self.training.name}")
         return posixpath.join(self.training.folder, name)
+
+
+def _move(source: Path, target: Path) -> None:
+    """Some mounts rename only files. A copy would need time, space, and modes, which they lack too."""
+    try:
+        source.rename(target)
+    except OSError:
+        if not source.is_dir():
+            raise
+        target.mkdir(exist_ok=True)
+        for each in [*source.iterdir()]:
+            _move(each, target / each.name)
+        source.rmdir()
 
 
 def _is_debris(skipped: Manifest) -> bool:
