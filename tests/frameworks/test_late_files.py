@@ -420,6 +420,30 @@ def test_a_save_is_set_aside_on_a_mount_that_renames_only_files_and_has_no_modes
     assert [manifest.summarize(str(each)) for each in tmp_path.glob("saved/.raftkv-skipped/*")] == [files]
 
 
+def test_a_kill_while_a_save_is_set_aside_file_by_file_leaves_the_rest_marked(endpoints, tmp_path):
+    def mounted(**options):
+        def kill_at_the_last_file(event, args):
+            if event == "os.rename" and "checkpoint-4" in str(source := Path(args[0])):
+                if source.is_dir():
+                    raise PermissionError
+                if [*source.parent.iterdir()] == [source]:
+                    os._exit(1)
+
+        sys.addaudithook(kill_at_the_last_file)
+        listed = Path.iterdir
+        Path.iterdir = lambda path: iter(sorted(listed(path)))
+        programs.Script(**options).run("transformers")
+
+    job = Job(endpoints, tmp_path, "transformers")
+    job.run(crash=5)
+    lose_final_manifest(tmp_path / "saved/checkpoint-4")
+    job.forget()
+    job.program = partial(trying, mounted)
+    job.run(fails=True)
+    assert [each.name for each in tmp_path.glob("saved/checkpoint-4/*")] == [manifest.NAME]
+    assert " trained 1." in job.run(crash=2).output
+
+
 def test_a_program_that_catches_the_error_for_a_missing_checkpoint_trains_at_once(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, partial(trying, scattering))
     job.run(crash=5)
@@ -574,6 +598,7 @@ def test_a_marked_save_with_an_added_file_takes_no_place_in_a_programs_own_rotat
     job.program = evaluated
     job.run(notice=6)
     assert [each.name for each in folder.glob("checkpoint-*")] == ["checkpoint-6"]
+    assert [*tmp_path.glob("saved/.raftkv-skipped/step-8-*/result")]
 
 
 def test_the_trainers_limit_counts_a_damaged_checkpoint(endpoints, tmp_path):

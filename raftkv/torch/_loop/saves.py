@@ -225,17 +225,19 @@ class Saves:
 
     def set_aside_skipped(self) -> None:
         """Leaves the Trainer's skipped saves to the user, under names that no search for the last checkpoint finds. Collective."""
-        folder = self.training.folder
-        moved = [each for each in self.skipped if each.location == f"{folder}/checkpoint-{each.step}"]
-        self.skipped = without(self.skipped, moved)
-        for each in moved:
-            if self.writes and not self._is_replaced():
-                aside = Path(folder, SKIPPED, f"step-{each.step}-world-{self.world}")
-                aside.parent.mkdir(exist_ok=True)
-                with suppress(FileNotFoundError):  # with save_on_each_node, another node may have moved it
-                    _move(Path(each.location), aside)
-                    manifest.remove_manifest(str(aside), f"it was the incomplete {each.location}")
+        for each in self.skipped:
+            if each.location == f"{self.training.folder}/checkpoint-{each.step}":
+                self._set_aside(each)
         any_worker(False)  # a worker that ends would have the writer killed
+
+    def _set_aside(self, saved: Manifest) -> None:
+        if self.writes and saved.job == self.training.job and self._may_delete(saved) and not self._is_replaced():
+            aside = Path(self.training.folder, SKIPPED, f"step-{saved.step}-world-{self.world}")
+            aside.parent.mkdir(exist_ok=True)
+            with suppress(FileNotFoundError):  # with save_on_each_node, another node may have moved it
+                _move(Path(saved.location), aside)
+                manifest.remove_manifest(str(aside), f"it was the incomplete {saved.location}")
+        self.skipped = without(self.skipped, [saved])
 
     def disown_skipped(self) -> None:
         """Comes before the Trainer saves. After a start from nothing, it leaves skipped saves to the program for good.
@@ -254,7 +256,7 @@ class Saves:
         """Comes before the Trainer saves that step. A rotation would keep a skipped, incomplete save in place of a usable one.
 
         It stays if it is all that remains of finished saves, or if the training has `resumed` after its step: it may be the best.
-        A marked one stays too if the training has passed its step and files were added, as a callback may do at that step.
+        A marked one with added files stays too, but is set aside if a rotation by step would take it for the latest.
         """
         if not self.writes:
             return
@@ -263,9 +265,13 @@ class Saves:
         others = [each for each in others if each.step > resumed and not each.is_programs]
         with suppress(ValueError):  # a manifest is just arriving
             current = self._on_disk(others)  # files may have arrived since the resume
-            marked = [each for each in current if each.unfinished and (each.step > step or self.has_only_parts(each.location))]
+            marked = [each for each in current if each.unfinished and self.has_only_parts(each.location)]
             scattered = [each for each in current if each.scattered and each.step > step and each.lack(each.late_files)]
             self.delete(marked + scattered, f"it is still incomplete, and the training has gone on to save step {step}")
+            for each in without(current, marked):
+                if each.unfinished and each.step > step:
+                    with suppress(OSError):  # the save matters more
+                        self._set_aside(each)
 
     def beyond(self, limit: int, *, only_present: bool = False) -> list[Manifest]:
         """The checkpoints that a limit on their number deletes. `only_present`: for the writer, if the program may delete some."""
@@ -423,9 +429,10 @@ def _move(source: Path, target: Path) -> None:
         if not source.is_dir():
             raise
         target.mkdir(exist_ok=True)
-        for each in [*source.iterdir()]:
+        for each in sorted(source.iterdir(), key=lambda each: each.name == manifest.NAME):  # after a kill, the rest is marked
             _move(each, target / each.name)
-        source.rmdir()
+        with suppress(FileNotFoundError):  # in a bucket, a folder may vanish with its last file
+            source.rmdir()
 
 
 def _is_debris(skipped: Manifest) -> bool:
