@@ -9,6 +9,7 @@ from urllib.request import urlopen
 import pytest
 
 from raftkv.client import BlockingClient, Put
+from raftkv.pb import rpc
 from raftkv.server.replica.backup.restore import snapshot_file_status
 from raftkv.server.replica.snapshots import STALL_TIMEOUT_S
 from raftkv.testing import Link
@@ -64,8 +65,8 @@ class Cluster(RaftkvCluster):
             self.client.txn([], [Put(f"{batch}/{number}", os.urandom(2000)) for number in range(128)])
 
     def is_current(self, node):
-        status = node.status()
-        return status is not None and status.header.revision == self.client.range("k").header.revision
+        status = node.caller.call(rpc.StatusRequest(), timeout_s=2)  # unless a call waits, grpcio 1.49 may never reconnect
+        return isinstance(status, rpc.StatusResponse) and status.header.revision == self.client.range("k").header.revision
 
     def run(self, node, *arguments):
         line = ["raftkv_cli.main", "--endpoints", node.endpoint, *map(str, arguments)]
