@@ -33,13 +33,13 @@ from raftkv.torch._loop.generators import States, get_states, preserved, set_sta
 from raftkv.torch._loop.named_checkpoint import instead_of_incomplete
 from raftkv.torch._loop.patching import is_older, replaced, unattached
 from raftkv.torch._loop.program import absolute, in_job, log
-from raftkv.torch._loop.saves import SKIPPED
 from raftkv.torch._loop.shared_folder import reporting_free_space
 from raftkv.torch._loop.state import parts_of
 from raftkv.torch._loop.torch_private import check_for_optimizers, check_for_training
 from raftkv.torch._loop.training import TrainingRun, manifest_of, training_run
 from raftkv.torch._survival.finished_step import TrainedWeights
 from raftkv.torch._survival.survivors import Survivor, write_timeout
+from raftkv.training.aside import SKIPPED, flatten
 from raftkv.training.manifest import Manifest, Progress
 
 NEWEST_TESTED = private.TRANSFORMERS.newest_tested
@@ -153,8 +153,10 @@ class RaftkvCallback(TrainerCallback):
             folder, trained=[trainer], limit=limit, patterns=_PATTERNS, named=bool(named), find_named=find_named
         )
         self._folder = run.training.folder
-        run.saves.list_marked_files()
+        run.saves.list_incomplete_files()
         any_worker(False)  # each worker may look for the last checkpoint, so the failed saves must be gone
+        if self._resumed is None:
+            self._refuse_skipped_folder(named)
         if (
             self._resumed is None
             and (earlier := instead_of_incomplete(find_named, run.training, run.saves.skipped)) is not None
@@ -178,6 +180,19 @@ class RaftkvCallback(TrainerCallback):
         self._data = TrainerData(trainer, run, self._resumed, self._global_batch, keep_batch_size=self.keep_batch_size)
         self._connect()
         return named
+
+    def _refuse_skipped_folder(self, named: object) -> None:
+        """A program that takes any directory for a checkpoint would name it at each restart. A collective call."""
+        skipped = Path(self._folder, SKIPPED)
+        (is_named,) = any_worker(Path(str(named)).resolve() == skipped.resolve())
+        if not is_named:
+            return
+        if self._run.saves.writes:
+            flatten(skipped, skipped)
+        any_worker(False)  # a worker that ends would have the writer killed
+        raise ArgumentError(
+            f"{skipped} is no checkpoint. Its incomplete saves are now the files {skipped}--*. Start again without it"
+        )
 
     def _wrappers(self) -> dict[str, Any]:
         return {

@@ -366,6 +366,22 @@ def test_a_program_chooses_again_if_the_last_checkpoint_is_incomplete_and_the_on
     assert [manifest.summarize(str(each)) for each in sorted(tmp_path.glob("saved/.raftkv-skipped/*"))] == saves
 
 
+def naming_the_newest_directory(**options):
+    found = max(filter(Path.is_dir, Path("saved").glob("*")), key=os.path.getctime, default=None)
+    scattering(named=found and str(found), **options)
+
+
+def test_a_program_that_takes_any_directory_for_a_checkpoint_gets_past_an_incomplete_one(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, naming_the_newest_directory)
+    job.run(crash=5)
+    files = manifest.summarize(str(tmp_path / "saved/checkpoint-4"))
+    for _ in range(2):
+        assert "Start again without it" in job.run(fails=True).output
+    assert first_step(job.run(crash=3)) == 1
+    kept = tmp_path.glob("saved/.raftkv-skipped--step-4-*")
+    assert {each.name.rpartition("--")[2]: manifest.summarize(str(each))[""] for each in kept} == files
+
+
 def test_the_only_save_of_a_training_that_began_at_a_named_checkpoint_stays_if_it_is_marked(endpoints, tmp_path):
     Job(endpoints, tmp_path, "transformers").run(crash=5)
     (tmp_path / "saved/checkpoint-4" / manifest.NAME).unlink()
@@ -495,6 +511,23 @@ def test_files_that_the_program_adds_to_a_marked_save_stay_if_another_step_is_sa
     job.forget()
     job.run(crash=7, save_every=6, before_optimizer=lambda _: samples.write_text("of an evaluation"))
     assert samples.exists()
+
+
+@pytest.mark.parametrize("program", ["transformers", scattering], ids=["marked", "scattered"])
+@pytest.mark.parametrize("adds", [True, False])
+def test_after_a_second_restart_an_incomplete_save_is_deleted_unless_the_program_has_added_files(
+    endpoints, tmp_path, program, adds
+):
+    job, samples = Job(endpoints, tmp_path, program), tmp_path / "saved/checkpoint-4/samples"
+    job.run(crash=5)
+    if program == "transformers":
+        lose_final_manifest(samples.parent)
+        job.forget()
+    job.run(crash=3, before_optimizer=lambda _: adds and samples.write_text("of an evaluation"))
+    job.run(crash=3, save_every=2)
+    assert not samples.parent.exists()
+    assert [each.name for each in tmp_path.glob("saved/.raftkv-skipped/step-4-*/samples")] == ["samples"] * adds
+    assert (tmp_path / "saved/.raftkv-skipped").exists() == adds
 
 
 def test_naming_the_last_checkpoint_falls_back_after_a_kill_in_the_save_that_overwrites_it(endpoints, tmp_path):

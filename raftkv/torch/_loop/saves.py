@@ -22,13 +22,10 @@ from raftkv.errors import RoundOverError
 from raftkv.torch._loop.agreement import any_worker, from_all_workers, sum_of_workers, world_rank
 from raftkv.torch._loop.program import Program, log_once
 from raftkv.torch._loop.records import ANNOUNCE_WAIT_S
-from raftkv.training import manifest, rotated, storage
+from raftkv.training import aside, listings, manifest, rotated, storage
 from raftkv.training.late_files import STORAGE_TIMEOUT, TRAINER_STATE
 from raftkv.training.manifest import ACCEPTED, OFFERED, START, Manifest, Progress
 from raftkv.training.resume import Choice, Training, manifests_in, without
-
-SKIPPED = ".raftkv-skipped"
-"""The folder for saves that are set aside. It is hidden, because programs take any visible entry for a checkpoint."""
 
 
 class Saves:
@@ -52,6 +49,7 @@ class Saves:
         """As in `Choice`."""
         self.skipped: list[Manifest] = []
         """As in `Choice`, until they are superseded."""
+        self._own_files: dict[str, dict[str, str]] = {}
         self._complete_serial = 0
         """No checkpoint with a higher one was seen complete."""
         self._awaited_serial = self._overdue_serial = -1
@@ -208,20 +206,25 @@ class Saves:
         self.skipped = without(self.skipped, old)
         self.delete([*filter(_is_debris, old)], f"it never became usable, and step {complete.step} is complete")
 
-    def list_marked_files(self) -> None:
-        """Comes before the program's callbacks run, so that `has_only_parts` notices what they add to a marked save."""
-        for index, each in enumerate(self.skipped):
-            if self.writes and each.unfinished:
-                with suppress(OSError):
-                    self.skipped[index] = replace(each, files=manifest.summarize(each.location))
+    def list_incomplete_files(self) -> None:
+        """Comes before the program's callbacks run, to notice what they add to a marked or scattered save."""
+        if self.writes:
+            incomplete = [each for each in self.skipped if each.unfinished or each.scattered]
+            self._own_files = listings.own_files(self.training.folder, self.training.job, incomplete)
+
+    def _is_unchanged(self, skipped: Manifest) -> bool:
+        with suppress(OSError):
+            return self._own_files.get(skipped.location) == manifest.summarize(skipped.location)
+        return False
 
     def has_only_parts(self, location: str) -> bool:
         """Whether that directory was created by a mark or for a scattered save, and has not changed since. Only the writer knows."""
         there = [each for each in self.checkpoints + self.skipped if self.writes and each.location == location]
         with suppress(OSError):
-            created = [each for each in there if each.unfinished or (each.scattered and not each.has_other_files)]
-            return any(each.files == manifest.summarize(location) for each in created)
-        return False
+            created = [each for each in there if each.scattered and not (each.unfinished or each.has_other_files)]
+            if any(each.files == manifest.summarize(location) for each in created):
+                return True
+        return any(each.unfinished and self._is_unchanged(each) for each in there)
 
     def set_aside_skipped(self) -> None:
         """Leaves the Trainer's skipped saves to the user, under names that no search for the last checkpoint finds. Collective."""
@@ -232,11 +235,11 @@ class Saves:
 
     def _set_aside(self, saved: Manifest) -> None:
         if self.writes and saved.job == self.training.job and self._may_delete(saved) and not self._is_replaced():
-            aside = Path(self.training.folder, SKIPPED, f"step-{saved.step}-world-{self.world}")
-            aside.parent.mkdir(exist_ok=True)
+            target = Path(self.training.folder, aside.SKIPPED, f"step-{saved.step}-world-{self.world}")
+            target.parent.mkdir(exist_ok=True)
             with suppress(FileNotFoundError):  # with save_on_each_node, another node may have moved it
-                _move(Path(saved.location), aside)
-                manifest.remove_manifest(str(aside), f"it was the incomplete {saved.location}")
+                aside.move(Path(saved.location), target)
+                manifest.remove_manifest(str(target), f"it was the incomplete {saved.location}")
         self.skipped = without(self.skipped, [saved])
 
     def disown_skipped(self) -> None:
@@ -256,7 +259,7 @@ class Saves:
         """Comes before the Trainer saves that step. A rotation would keep a skipped, incomplete save in place of a usable one.
 
         It stays if it is all that remains of finished saves, or if the training has `resumed` after its step: it may be the best.
-        A marked one with added files stays too, but is set aside if a rotation by step would take it for the latest.
+        One with added files stays too, but is set aside if a rotation by step would take it for the latest.
         """
         if not self.writes:
             return
@@ -265,11 +268,15 @@ class Saves:
         others = [each for each in others if each.step > resumed and not each.is_programs]
         with suppress(ValueError):  # a manifest is just arriving
             current = self._on_disk(others)  # files may have arrived since the resume
-            marked = [each for each in current if each.unfinished and self.has_only_parts(each.location)]
-            scattered = [each for each in current if each.scattered and each.step > step and each.lack(each.late_files)]
-            self.delete(marked + scattered, f"it is still incomplete, and the training has gone on to save step {step}")
-            for each in without(current, marked):
-                if each.unfinished and each.step > step:
+            incomplete = [
+                each
+                for each in current
+                if each.unfinished or (each.scattered and each.step > step and each.lack(each.late_files))
+            ]
+            unchanged = [*filter(self._is_unchanged, incomplete)]
+            self.delete(unchanged, f"it is still incomplete, and the training has gone on to save step {step}")
+            for each in without(incomplete, unchanged):
+                if each.step > step:
                     with suppress(OSError):  # the save matters more
                         self._set_aside(each)
 
@@ -419,20 +426,6 @@ class Saves:
         """A folder in which this training neither overwrites nor rotates the checkpoints of others."""
         name = re.sub(r"[^\w.-]", "_", f"job-{self.training.job}-{self.training.name}")
         return posixpath.join(self.training.folder, name)
-
-
-def _move(source: Path, target: Path) -> None:
-    """Some mounts rename only files. A copy would need time, space, and modes, which they lack too."""
-    try:
-        source.rename(target)
-    except OSError:
-        if not source.is_dir():
-            raise
-        target.mkdir(exist_ok=True)
-        for each in sorted(source.iterdir(), key=lambda each: each.name == manifest.NAME):  # after a kill, the rest is marked
-            _move(each, target / each.name)
-        with suppress(FileNotFoundError):  # in a bucket, a folder may vanish with its last file
-            source.rmdir()
 
 
 def _is_debris(skipped: Manifest) -> bool:

@@ -1,0 +1,34 @@
+"""Moves incomplete saves to where no search for the last checkpoint finds them. A copy would need time, space, and file modes."""
+
+from contextlib import suppress
+from pathlib import Path
+
+from raftkv.training import manifest
+
+SKIPPED = ".raftkv-skipped"
+"""The folder for saves that are set aside. It is hidden, because programs take any visible entry for a checkpoint."""
+
+
+def move(source: Path, target: Path) -> None:
+    """Some mounts rename only files."""
+    try:
+        source.rename(target)
+    except OSError:
+        if not source.is_dir():
+            raise
+        target.mkdir(exist_ok=True)
+        for each in sorted(source.iterdir(), key=lambda each: each.name == manifest.NAME):  # after a kill, the rest is marked
+            move(each, target / each.name)
+        with suppress(FileNotFoundError):  # in a bucket, a folder may vanish with its last file
+            source.rmdir()
+
+
+def flatten(source: Path, target: Path) -> None:
+    """Replaces a folder by files: its `a/b` becomes `target--a--b`."""
+    with suppress(FileNotFoundError):  # with save_on_each_node, another node may have moved it
+        if source.is_symlink() or not source.is_dir():
+            source.rename(target)
+            return
+        for each in [*source.iterdir()]:
+            flatten(each, target.with_name(f"{target.name}--{each.name}"))
+        source.rmdir()
