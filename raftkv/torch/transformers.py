@@ -162,9 +162,9 @@ class RaftkvCallback(TrainerCallback):
             and (earlier := instead_of_incomplete(find_named, run.training, run.saves.skipped)) is not None
         ):
             if not earlier:  # only the program knows from where it starts without a checkpoint
-                run.saves.set_aside_skipped()
+                moved = run.saves.set_aside_skipped()
                 raise ArgumentError(  # a ValueError, as the Trainer's for a missing checkpoint
-                    f"the checkpoint to resume from is incomplete, and has no earlier one. It is now in {self._folder}/{SKIPPED}."
+                    f"the checkpoint to resume from is incomplete, and has no earlier one. It is now {moved}."
                     " Start again without it, or restore its files and pass its new path as resume_from_checkpoint"
                 )
             named = f"{self._folder}/{earlier[0]}"
@@ -183,8 +183,8 @@ class RaftkvCallback(TrainerCallback):
 
     def _refuse_skipped_folder(self, named: object) -> None:
         """A program that takes any directory for a checkpoint would name it at each restart. A collective call."""
-        skipped = Path(self._folder, SKIPPED)
-        (is_named,) = any_worker(Path(str(named)).resolve() == skipped.resolve())
+        path, skipped = Path(str(named)), Path(self._folder, SKIPPED)
+        (is_named,) = any_worker(path.name == SKIPPED and path.resolve() == skipped.resolve())
         if not is_named:
             return
         if self._run.saves.writes:

@@ -4,9 +4,12 @@ from contextlib import suppress
 from pathlib import Path
 
 from raftkv.training import manifest
+from raftkv.training.late_files import TRAINER_STATE
 
 SKIPPED = ".raftkv-skipped"
 """The folder for saves that are set aside. It is hidden, because programs take any visible entry for a checkpoint."""
+_LAST = {TRAINER_STATE: 1, manifest.NAME: 2}
+"""With both, what a kill leaves behind is skipped. Without the first, it would be deleted, and without the second, loaded."""
 
 
 def move(source: Path, target: Path) -> None:
@@ -17,7 +20,7 @@ def move(source: Path, target: Path) -> None:
         if not source.is_dir():
             raise
         target.mkdir(exist_ok=True)
-        for each in sorted(source.iterdir(), key=lambda each: each.name == manifest.NAME):  # after a kill, the rest is marked
+        for each in sorted(source.iterdir(), key=lambda each: _LAST.get(each.name, 0)):
             move(each, target / each.name)
         with suppress(FileNotFoundError):  # in a bucket, a folder may vanish with its last file
             source.rmdir()

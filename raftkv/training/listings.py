@@ -16,11 +16,10 @@ from raftkv.training.manifest import Manifest
 def own_files(folder: str, job: str, incomplete: Sequence[Manifest]) -> dict[str, dict[str, str]]:
     """By location: the summaries of those files that the first call has seen too. It omits a save that cannot be read."""
     path = storage.job_file(folder, "incomplete", job)
-    known, names, files = _read(path), {}, {}
+    known, files = _read(path), {}
+    names = {key: each for key, each in known.items() if storage.exists(f"{folder}/{key.rpartition(' ')[0]}")}
     for each in incomplete:
-        key = f"{posixpath.basename(each.location)} {each.serial}"
-        if key in known:
-            names[key] = known[key]
+        key = f"{posixpath.relpath(each.location, folder)} {each.serial}"
         with suppress(OSError):
             found = manifest.summarize(each.location)
             files[each.location] = {name: found[name] for name in names.setdefault(key, sorted(found)) if name in found}

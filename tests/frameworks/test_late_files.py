@@ -382,6 +382,23 @@ def test_a_program_that_takes_any_directory_for_a_checkpoint_gets_past_an_incomp
     assert {each.name.rpartition("--")[2]: manifest.summarize(str(each))[""] for each in kept} == files
 
 
+def test_a_trainer_starts_in_a_deleted_working_directory(endpoints, tmp_path):
+    def homeless(**options):
+        def train(trainer):
+            trainer.args.output_dir = str(tmp_path / "saved")
+            (tmp_path / "gone").mkdir()
+            os.chdir(tmp_path / "gone")
+            (tmp_path / "gone").rmdir()
+            programs.note = lambda *_, **__: None
+            trainer.train()
+
+        attach = programs.raftkv.torch.transformers.attach
+        programs.raftkv.torch.transformers.attach = lambda trainer, **_: SimpleNamespace(train=partial(train, attach(trainer)))
+        programs.Script(**options).run("transformers")
+
+    assert first_step(Job(endpoints, tmp_path, homeless).run(crash=3)) == 1
+
+
 def test_the_only_save_of_a_training_that_began_at_a_named_checkpoint_stays_if_it_is_marked(endpoints, tmp_path):
     Job(endpoints, tmp_path, "transformers").run(crash=5)
     (tmp_path / "saved/checkpoint-4" / manifest.NAME).unlink()
@@ -389,8 +406,9 @@ def test_the_only_save_of_a_training_that_began_at_a_named_checkpoint_stays_if_i
     job.run(crash=9)
     lose_final_manifest(tmp_path / "saved/checkpoint-8")
     job.forget()
-    assert ".raftkv-skipped/step-8" in job.run(fails=True).output
+    output = job.run(fails=True).output
     (kept,) = tmp_path.glob("saved/.raftkv-skipped/step-8-*")
+    assert f"It is now {kept}. " in output
     assert first_step(job.run(path=str(kept), notice=9)) == 9
 
 

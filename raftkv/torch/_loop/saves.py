@@ -226,16 +226,20 @@ class Saves:
                 return True
         return any(each.unfinished and self._is_unchanged(each) for each in there)
 
-    def set_aside_skipped(self) -> None:
-        """Leaves the Trainer's skipped saves to the user, under names that no search for the last checkpoint finds. Collective."""
-        for each in self.skipped:
-            if each.location == f"{self.training.folder}/checkpoint-{each.step}":
-                self._set_aside(each)
+    def set_aside_skipped(self) -> Path:
+        """Leaves the Trainer's skipped saves to the user, and returns the new path of the latest. A collective call."""
+        saves = [each for each in self.skipped if each.location == f"{self.training.folder}/checkpoint-{each.step}"]
+        for each in saves:
+            self._set_aside(each)
         any_worker(False)  # a worker that ends would have the writer killed
+        return self._path_aside(max((each.step for each in saves), default=0))
+
+    def _path_aside(self, step: int) -> Path:
+        return Path(self.training.folder, aside.SKIPPED, f"step-{step}-world-{self.world}")
 
     def _set_aside(self, saved: Manifest) -> None:
         if self.writes and saved.job == self.training.job and self._may_delete(saved) and not self._is_replaced():
-            target = Path(self.training.folder, aside.SKIPPED, f"step-{saved.step}-world-{self.world}")
+            target = self._path_aside(saved.step)
             target.parent.mkdir(exist_ok=True)
             with suppress(FileNotFoundError):  # with save_on_each_node, another node may have moved it
                 aside.move(Path(saved.location), target)

@@ -1,0 +1,62 @@
+"""The files of an incomplete save, across restarts and interrupted moves."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from raftkv.training import aside, listings, manifest
+from raftkv.training.manifest import Manifest
+
+
+def marked(location, serial=1):
+    saved = Manifest(str(location), 8, "job", str(location.parent), serial=serial, unfinished=True)
+    saved.write_ahead(is_folder=True)
+    (location / "trainer_state.json").write_text("{}")
+    return saved
+
+
+def own_names(folder, saved):
+    return {*listings.own_files(str(folder), "job", [saved])[saved.location]}
+
+
+def test_another_training_in_the_folder_does_not_make_an_added_file_part_of_a_save(tmp_path):
+    first, second = marked(tmp_path / "checkpoint-8"), marked(tmp_path / "second/checkpoint-8")
+    Path(first.location, "samples").write_text("of its own")
+    assert own_names(tmp_path, second) == {"trainer_state.json"}
+    Path(second.location, "samples").write_text("added")
+    assert own_names(tmp_path, first) == {"trainer_state.json", "samples"}
+    assert listings.own_files(str(tmp_path), "job", []) == {}
+    assert own_names(tmp_path, second) == {"trainer_state.json"}
+
+
+def test_a_later_save_in_the_same_place_gets_its_own_list_and_the_file_goes_with_the_last_save(tmp_path):
+    location = tmp_path / "checkpoint-8"
+    own_names(tmp_path, marked(location))
+    (location / "shard").write_text("of the later save")
+    assert own_names(tmp_path, marked(location, serial=2)) == {"trainer_state.json", "shard"}
+    shutil.rmtree(location)
+    listings.own_files(str(tmp_path), "job", [])
+    assert not [*tmp_path.iterdir()]
+
+
+@pytest.mark.parametrize("moves", range(4))
+def test_after_an_interrupted_move_no_file_remains_in_a_save_that_counts_as_failed(tmp_path, monkeypatch, moves):
+    source, rename, listed, moved = tmp_path / "checkpoint-8", Path.rename, Path.iterdir, []
+    saved = marked(source)
+    for name in ("optimizer.pt", "val_samples"):
+        (source / name).write_text("content")
+
+    def rename_file(path, target):
+        if path.is_dir():
+            raise PermissionError
+        if len(moved) == moves:
+            raise SystemExit
+        moved.append(rename(path, target))
+
+    monkeypatch.setattr(Path, "rename", rename_file)
+    monkeypatch.setattr(Path, "iterdir", lambda path: iter(sorted(listed(path))))
+    with pytest.raises(SystemExit):
+        aside.move(source, tmp_path / "aside")
+    assert manifest.read(saved.location).unfinished
+    assert saved.has_last_file() or not manifest.summarize(saved.location)
