@@ -382,6 +382,28 @@ def test_a_program_that_takes_any_directory_for_a_checkpoint_gets_past_an_incomp
     assert {each.name.rpartition("--")[2]: manifest.summarize(str(each))[""] for each in kept} == files
 
 
+def test_a_save_that_is_set_aside_replaces_no_other_and_each_worker_names_it(endpoints, tmp_path):
+    def beside_another_jobs(**options):
+        def taken_and_set_aside(saves):
+            if saves.writes:
+                (taken := Path(f"saved/.raftkv-skipped/step-4-world-{saves.world}")).mkdir(parents=True)
+                (taken / "optimizer.pt").write_text("of another job")
+            else:
+                saves.skipped = []  # as at another mount point
+            return set_aside(saves)
+
+        set_aside, Saves.set_aside_skipped = Saves.set_aside_skipped, taken_and_set_aside
+        scattering(named=True, **options)
+
+    job = Job(endpoints, tmp_path, scattering)
+    job.run(2, crash=5)
+    job.program = beside_another_jobs
+    output = job.run(2, fails=True).output
+    other, kept = sorted(tmp_path.glob("saved/.raftkv-skipped/*"))
+    assert (other / "optimizer.pt").read_text() == "of another job"
+    assert re.findall(r"ArgumentError: .* It is now (\S+)\. ", output) == [str(kept)] * 2
+
+
 def test_a_trainer_starts_in_a_deleted_working_directory(endpoints, tmp_path):
     def homeless(**options):
         def train(trainer):

@@ -60,3 +60,12 @@ def test_after_an_interrupted_move_no_file_remains_in_a_save_that_counts_as_fail
         aside.move(source, tmp_path / "aside")
     assert manifest.read(saved.location).unfinished
     assert saved.has_last_file() or not manifest.summarize(saved.location)
+
+
+def test_flattening_twice_replaces_no_file(tmp_path):
+    skipped = tmp_path / aside.SKIPPED
+    for job in ("first", "second"):
+        (skipped / "step-4-world-6").mkdir(parents=True)
+        (skipped / "step-4-world-6/optimizer.pt").write_text(job)
+        aside.flatten(skipped, skipped)
+    assert sorted(each.read_text() for each in tmp_path.iterdir()) == ["first", "second"]

@@ -19,7 +19,7 @@ from typing import Any
 import torch.distributed as dist
 
 from raftkv.errors import RoundOverError
-from raftkv.torch._loop.agreement import any_worker, from_all_workers, sum_of_workers, world_rank
+from raftkv.torch._loop.agreement import any_worker, from_all_workers, from_first_worker, sum_of_workers, world_rank
 from raftkv.torch._loop.program import Program, log_once
 from raftkv.torch._loop.records import ANNOUNCE_WAIT_S
 from raftkv.training import aside, listings, manifest, rotated, storage
@@ -227,24 +227,25 @@ class Saves:
         return any(each.unfinished and self._is_unchanged(each) for each in there)
 
     def set_aside_skipped(self) -> Path:
-        """Leaves the Trainer's skipped saves to the user, and returns the new path of the latest. A collective call."""
-        saves = [each for each in self.skipped if each.location == f"{self.training.folder}/checkpoint-{each.step}"]
-        for each in saves:
-            self._set_aside(each)
+        """Leaves the Trainer's skipped saves to the user, and returns the first worker's path of the latest. A collective call."""
+        latest = Path(self.training.folder, aside.SKIPPED)
+        for each in sorted(self.skipped, key=lambda each: each.step):
+            if each.location == f"{self.training.folder}/checkpoint-{each.step}":
+                latest = self._set_aside(each)
         any_worker(False)  # a worker that ends would have the writer killed
-        return self._path_aside(max((each.step for each in saves), default=0))
+        return from_first_worker(lambda: latest)
 
-    def _path_aside(self, step: int) -> Path:
-        return Path(self.training.folder, aside.SKIPPED, f"step-{step}-world-{self.world}")
-
-    def _set_aside(self, saved: Manifest) -> None:
+    def _set_aside(self, saved: Manifest) -> Path:
+        """Returns where it is now."""
+        target = Path(saved.location)
         if self.writes and saved.job == self.training.job and self._may_delete(saved) and not self._is_replaced():
-            target = self._path_aside(saved.step)
+            target = aside.free_path(self.training.folder, f"step-{saved.step}-world-{self.world}")
             target.parent.mkdir(exist_ok=True)
             with suppress(FileNotFoundError):  # with save_on_each_node, another node may have moved it
                 aside.move(Path(saved.location), target)
                 manifest.remove_manifest(str(target), f"it was the incomplete {saved.location}")
         self.skipped = without(self.skipped, [saved])
+        return target
 
     def disown_skipped(self) -> None:
         """Comes before the Trainer saves. After a start from nothing, it leaves skipped saves to the program for good.
