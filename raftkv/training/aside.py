@@ -29,6 +29,7 @@ def move(source: Path, target: Path) -> None:
         source.rename(target)
     except OSError:
         if not source.is_dir():
+            source.lstat()  # raises FileNotFoundError if another node has moved it
             raise
         target.mkdir(exist_ok=True)
         for each in sorted(source.iterdir(), key=lambda each: _LAST.get(each.name, 0)):

@@ -21,7 +21,7 @@ from raftkv.torch import checkpoint
 from raftkv.torch._loop.program import this_program
 from raftkv.torch._loop.saves import Saves
 from raftkv.torch._loop.shared_folder import Parts
-from raftkv.training import manifest
+from raftkv.training import aside, manifest
 from raftkv.training.late_files import Wait
 from tests.frameworks import programs
 from tests.frameworks.programs import note
@@ -402,6 +402,25 @@ def test_a_save_that_is_set_aside_replaces_no_other_and_each_worker_names_it(end
     other, kept = sorted(tmp_path.glob("saved/.raftkv-skipped/*"))
     assert (other / "optimizer.pt").read_text() == "of another job"
     assert re.findall(r"ArgumentError: .* It is now (\S+)\. ", output) == [str(kept)] * 2
+
+
+def test_nodes_that_share_a_folder_name_the_save_that_the_faster_one_has_set_aside(endpoints, tmp_path):
+    def with_two_writers(**options):
+        def set_aside_on_each_node(saves):
+            if saves.writes:
+                aside.free_path = lambda *args: (time.sleep(0.5), free_path(*args))[1]
+            saves.writes = True
+            return set_aside(saves)
+
+        free_path, set_aside, Saves.set_aside_skipped = aside.free_path, Saves.set_aside_skipped, set_aside_on_each_node
+        scattering(named=True, **options)
+
+    job = Job(endpoints, tmp_path, scattering)
+    job.run(2, crash=5)
+    job.program = with_two_writers
+    output = job.run(2, fails=True).output
+    (kept,) = tmp_path.glob("saved/.raftkv-skipped/*")
+    assert f"It is now {kept}. " in output
 
 
 def test_a_trainer_starts_in_a_deleted_working_directory(endpoints, tmp_path):

@@ -69,3 +69,16 @@ def test_flattening_twice_replaces_no_file(tmp_path):
         (skipped / "step-4-world-6/optimizer.pt").write_text(job)
         aside.flatten(skipped, skipped)
     assert sorted(each.read_text() for each in tmp_path.iterdir()) == ["first", "second"]
+
+
+@pytest.mark.parametrize(("is_taken", "error"), [(True, FileNotFoundError), (False, PermissionError)])
+def test_a_refused_move_tells_whether_another_node_has_taken_the_source(tmp_path, monkeypatch, is_taken, error):
+    def refuse(path, _):
+        if is_taken:
+            path.unlink()
+        raise PermissionError
+
+    (tmp_path / "source").touch()
+    monkeypatch.setattr(Path, "rename", refuse)
+    with pytest.raises(error):
+        aside.move(tmp_path / "source", tmp_path / "target")

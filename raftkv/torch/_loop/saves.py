@@ -228,24 +228,28 @@ class Saves:
 
     def set_aside_skipped(self) -> Path:
         """Leaves the Trainer's skipped saves to the user, and returns the first worker's path of the latest. A collective call."""
+        saves = [each for each in self.skipped if each.location == f"{self.training.folder}/checkpoint-{each.step}"]
+        moves = [(each, self._path_aside(each)) for each in sorted(saves, key=lambda each: each.step)]
+        any_worker(False)  # nodes that share the folder must choose the same names
         latest = Path(self.training.folder, aside.SKIPPED)
-        for each in sorted(self.skipped, key=lambda each: each.step):
-            if each.location == f"{self.training.folder}/checkpoint-{each.step}":
-                latest = self._set_aside(each)
+        for saved, target in moves:
+            latest = self._set_aside(saved, target)
         any_worker(False)  # a worker that ends would have the writer killed
         return from_first_worker(lambda: latest)
 
-    def _set_aside(self, saved: Manifest) -> Path:
+    def _path_aside(self, saved: Manifest) -> Path:
+        return aside.free_path(self.training.folder, f"step-{saved.step}-world-{self.world}")
+
+    def _set_aside(self, saved: Manifest, target: Path) -> Path:
         """Returns where it is now."""
-        target = Path(saved.location)
-        if self.writes and saved.job == self.training.job and self._may_delete(saved) and not self._is_replaced():
-            target = aside.free_path(self.training.folder, f"step-{saved.step}-world-{self.world}")
+        may_move = self.writes and saved.job == self.training.job and self._may_delete(saved) and not self._is_replaced()
+        if may_move:
             target.parent.mkdir(exist_ok=True)
             with suppress(FileNotFoundError):  # with save_on_each_node, another node may have moved it
                 aside.move(Path(saved.location), target)
                 manifest.remove_manifest(str(target), f"it was the incomplete {saved.location}")
         self.skipped = without(self.skipped, [saved])
-        return target
+        return target if may_move else Path(saved.location)
 
     def disown_skipped(self) -> None:
         """Comes before the Trainer saves. After a start from nothing, it leaves skipped saves to the program for good.
@@ -283,7 +287,7 @@ class Saves:
             for each in without(incomplete, unchanged):
                 if each.step > step:
                     with suppress(OSError):  # the save matters more
-                        self._set_aside(each)
+                        self._set_aside(each, self._path_aside(each))
 
     def beyond(self, limit: int, *, only_present: bool = False) -> list[Manifest]:
         """The checkpoints that a limit on their number deletes. `only_present`: for the writer, if the program may delete some."""
