@@ -24,7 +24,7 @@ def _free(path: Path) -> Path:
 
 
 def move(source: Path, target: Path) -> None:
-    """Some mounts rename only files."""
+    """Some mounts rename only files. Nodes that share a folder move them in one order, so that one of them finishes."""
     try:
         source.rename(target)
     except OSError:
@@ -32,7 +32,7 @@ def move(source: Path, target: Path) -> None:
             source.lstat()  # raises FileNotFoundError if another node has moved it
             raise
         target.mkdir(exist_ok=True)
-        for each in sorted(source.iterdir(), key=lambda each: _LAST.get(each.name, 0)):
+        for each in sorted(source.iterdir(), key=lambda each: (_LAST.get(each.name, 0), each.name)):
             move(each, target / each.name)
         with suppress(FileNotFoundError):  # in a bucket, a folder may vanish with its last file
             source.rmdir()

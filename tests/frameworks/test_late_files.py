@@ -389,7 +389,7 @@ def test_a_save_that_is_set_aside_replaces_no_other_and_each_worker_names_it(end
                 (taken := Path(f"saved/.raftkv-skipped/step-4-world-{saves.world}")).mkdir(parents=True)
                 (taken / "optimizer.pt").write_text("of another job")
             else:
-                saves.skipped = []  # as at another mount point
+                aside.free_path = None  # it may lack access to that folder
             return set_aside(saves)
 
         set_aside, Saves.set_aside_skipped = Saves.set_aside_skipped, taken_and_set_aside

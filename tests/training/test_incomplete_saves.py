@@ -82,3 +82,20 @@ def test_a_refused_move_tells_whether_another_node_has_taken_the_source(tmp_path
     monkeypatch.setattr(Path, "rename", refuse)
     with pytest.raises(error):
         aside.move(tmp_path / "source", tmp_path / "target")
+
+
+def test_nodes_move_files_in_one_order_however_their_mounts_list_them(tmp_path, monkeypatch):
+    source, rename, listed, moved = tmp_path / "checkpoint-8", Path.rename, Path.iterdir, []
+    marked(source)
+    for name in "ab":
+        (source / name).touch()
+
+    def rename_file(path, target):
+        if path.is_dir():
+            raise PermissionError
+        moved.append(rename(path, target).name)
+
+    monkeypatch.setattr(Path, "rename", rename_file)
+    monkeypatch.setattr(Path, "iterdir", lambda path: iter(sorted(listed(path), reverse=True)))
+    aside.move(source, tmp_path / "aside")
+    assert moved == ["a", "b", "trainer_state.json", manifest.NAME]

@@ -229,7 +229,8 @@ class Saves:
     def set_aside_skipped(self) -> Path:
         """Leaves the Trainer's skipped saves to the user, and returns the first worker's path of the latest. A collective call."""
         saves = [each for each in self.skipped if each.location == f"{self.training.folder}/checkpoint-{each.step}"]
-        moves = [(each, self._path_aside(each)) for each in sorted(saves, key=lambda each: each.step)]
+        saves.sort(key=lambda each: each.step)
+        moves = [(each, self._path_aside(each) if self.writes else Path(each.location)) for each in saves]
         any_worker(False)  # nodes that share the folder must choose the same names
         latest = Path(self.training.folder, aside.SKIPPED)
         for saved, target in moves:
