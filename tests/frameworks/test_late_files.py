@@ -382,14 +382,17 @@ def test_a_program_that_takes_any_directory_for_a_checkpoint_gets_past_an_incomp
     assert {each.name.rpartition("--")[2]: manifest.summarize(str(each))[""] for each in kept} == files
 
 
-def test_a_save_that_is_set_aside_replaces_no_other_and_each_worker_names_it(endpoints, tmp_path):
+@pytest.mark.parametrize("second", ["at another mount point", "without access"])
+def test_a_save_that_is_set_aside_replaces_no_other_and_each_worker_names_it(endpoints, tmp_path, second):
     def beside_another_jobs(**options):
         def taken_and_set_aside(saves):
             if saves.writes:
                 (taken := Path(f"saved/.raftkv-skipped/step-4-world-{saves.world}")).mkdir(parents=True)
                 (taken / "optimizer.pt").write_text("of another job")
+            elif second == "without access":
+                aside.free_path = None
             else:
-                aside.free_path = None  # it may lack access to that folder
+                saves.skipped = []
             return set_aside(saves)
 
         set_aside, Saves.set_aside_skipped = Saves.set_aside_skipped, taken_and_set_aside
