@@ -48,6 +48,16 @@ def test_a_new_test_runs_unless_it_is_marked_and_must_not_skip(source, summary, 
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("timeout", "is_dumped"), [(11.1, True), (100, False)])
+def test_stacks_are_dumped_only_shortly_before_the_tests_own_timeout(tmp_path, timeout, is_dumped):
+    (tmp_path / "test_new.py").write_text("import time\ndef test_it(): time.sleep(2)\n")
+    options = ["-p", "tests.suites", "-p", "pytest_timeout", "-o", "faulthandler_timeout=1", f"--timeout={timeout}"]
+    command = ["env", "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1", sys.executable, "-m", "pytest", *options, tmp_path]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert ("in test_it" in done.stderr) == is_dumped
+
+
+@pytest.mark.slow
 def test_a_marker_moves_a_test_out_of_the_suite_of_its_folder(tmp_path):
     shutil.copy(ROOT / "tests/suites.py", tmp_path / "conftest.py")
     (tmp_path / "installed").mkdir()
