@@ -35,10 +35,12 @@ def reduce_as_nccl(group=None):
     """Waits outside of torch, and aborts as the watchdog does."""
     work = dist.all_reduce(torch.ones(2), group=group, async_op=True)
     deadline = time.monotonic() + TIMEOUT_S - 0.5
-    while not work.is_completed():
+    while time.monotonic() < deadline:
+        with suppress(RuntimeError):  # gloo also completes the work when a peer has aborted
+            if work.is_completed() and work.wait():
+                return
         time.sleep(0.02)
-        if time.monotonic() > deadline:
-            os.abort()
+    os.abort()
 
 
 def mesh():
@@ -119,17 +121,19 @@ def other_size():
     reduce(size=4096 if RANK == 2 else 8)
 
 
-def chained(collective=reduce):
+def chained(collective=reduce, lag_s=0):
     row, column = mesh()
     if RANK == 3:
         load()
+    save(lag_s * (RANK == 0))
     collective(row)
     collective(column)
     collective()
 
 
 def chained_as_nccl():
-    chained(reduce_as_nccl)
+    """Rank 2 aborts while rank 0 still waits for it."""
+    chained(reduce_as_nccl, lag_s=0.1)
 
 
 def aborts():
