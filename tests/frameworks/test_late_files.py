@@ -869,6 +869,7 @@ def test_trainers_on_node_local_disks_resume_without_a_wait(endpoints, tmp_path)
     assert [each.name for each in tmp_path.glob("node-*/saved/checkpoint-*")] == ["checkpoint-6"] * 2
 
 
+@pytest.mark.skipif(torch.__version__ < "2.7", reason="this torch cannot write to a URL")
 def test_keep_warns_and_deletes_nothing_at_a_url(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, loop)
     assert "keep=1 has no effect on a URL" in job.run(folder_of="memory://saved", keep=1).output
