@@ -2,8 +2,8 @@
 
 `nccl_replay` makes the calls of one node. With `--before`, the endpoint of another version alternates with this one, at the same members.
 
-This version writes the trace keys once a minute, which is far less than the noise of an idle member. So the writes of a minute are
-counted at a separate cluster, and the cost of one is the mean of many in a row.
+Since 0.6, an endpoint writes the trace keys once a minute, which is far less than the noise of an idle member. So the writes of a
+minute are counted at a separate cluster, and the cost of one is the mean of many in a row.
 """
 
 import argparse
@@ -62,22 +62,32 @@ def measure(rounds: int, before: Path | None = None) -> Measured:
     """Takes a little more than a minute for three rounds."""
     ours: dict[str, list[Cost]] = defaultdict(list)
     theirs: dict[str, list[Cost]] = defaultdict(list)
-    with Cluster(MEMBERS) as cluster, Cluster(1) as separate, ThreadPoolExecutor(1) as threads:
+    with Cluster(MEMBERS) as cluster, Cluster(1) as separate, ThreadPoolExecutor(2) as threads:
         minute = threads.submit(_replay, separate, ROOT, "traces", MINUTE_S)
+        their_minute, their_traces = None, ("traces", REPLAY_S)
+        if before is not None and not _replay(cluster, before, *their_traces).requests:  # 0.6 and later
+            their_minute = threads.submit(_replay, separate, before, "traces", MINUTE_S)
+            their_traces = ("trace_writes", TRACE_WRITES)
         for number in range(rounds):
             print(f"NCCL's options: round {number + 1} of {rounds}", file=sys.stderr)
             ours[TRACES].append(_replay(cluster, ROOT, "trace_writes", TRACE_WRITES))
             if before is not None:
-                theirs[TRACES].append(_replay(cluster, before, "traces", REPLAY_S))
+                theirs[TRACES].append(_replay(cluster, before, *their_traces))
             for label, name, size in ((POLLS, "polls", REPLAY_S), (ALL_GATHER, "all_gather", WORLD_SIZE)):
                 ours[label].append(_replay(cluster, ROOT, name, size))
                 if before is not None:
                     theirs[label].append(_replay(cluster, before, name, size))
         large = _replay(cluster, ROOT, "all_gather", LARGE_NODES * RANKS_PER_NODE)
-        writes = round(minute.result().requests)
-    now = _medians(ours)
-    now[TRACES] = now[TRACES].times(writes)._replace(requests=writes, keys_read=minute.result().keys_read)
-    return Measured(now, _medians(theirs), large)
+        now, earlier = _medians(ours), _medians(theirs)
+        now[TRACES] = _per_minute(now[TRACES], minute.result())
+        if their_minute is not None:
+            earlier[TRACES] = _per_minute(earlier[TRACES], their_minute.result())
+    return Measured(now, earlier, large)
+
+
+def _per_minute(write: Cost, minute: Cost) -> Cost:
+    writes = round(minute.requests)
+    return write.times(writes)._replace(requests=writes, keys_read=minute.keys_read)
 
 
 def _cells(cost: Cost) -> list[str]:
