@@ -142,7 +142,8 @@ async def growth(run, rows, client, member):
 
 async def report(endpoints, member, rows):
     callers = Callers(endpoints)
-    async with callers.client, callers.blocking:
+    # These leases open the keepalive streams at once. A lock's lease does that at its first renewal, perhaps after the first count.
+    async with callers.client, callers.blocking, callers.client.lease(600), callers.blocking.lease(600):
         return {
             "not called": await not_called(callers, rows),
             "kept clients": await growth(callers.kept_clients, rows, callers.client, member),
