@@ -30,27 +30,27 @@ def find_model(model: object) -> str | Model:
 
 
 def check_in_order(
-    model: str | Model, request: CheckRequest, *, by_key: bool | None, warn: Callable[[str], None]
+    model: str | Model, request: CheckRequest, *, by_key: bool | None, warn: Callable[[str], None], strict: bool
 ) -> HistoryVerdict:
     """Checks the events in their order. Times that contradict it only cause a warning, because the clocks may be skewed.
 
+    The command is not `strict`: scripts rely on its exit code for rounds whose times restart, and those look like a concatenation.
+
     Raises:
-        JepsenError: as `_check_by_key`, or the history is a concatenation of logs, and its times give the opposite verdict.
+        JepsenError: as `_check_by_key`, or with `strict`, the times of a concatenation of logs give the opposite verdict.
     """
     history = request.history
     has_chosen_order = isinstance(history, LoadedHistory) and history.has_chosen_order
     found = None if has_chosen_order else find_contradiction(history.events, allow_jitter=history.format in jepsen.FORMATS)
     if found is None:
         return _check_by_key(model, request, by_key=by_key)
-    problem = f"time goes back at {history.lines()[found.position]}"
+    problem = f"time goes back at {history.lines()[found.position]}{', as in concatenated logs' * found.is_concatenation}"
     advice = "pass --order time if all times come from one clock, or --order lines if the lines are in real-time order"
     verdict = _check_by_key(model, request, by_key=by_key)
-    if found.is_concatenation and verdict.validity is not Validity.UNKNOWN:
+    if strict and found.is_concatenation and verdict.validity is not Validity.UNKNOWN:
         other = _validity_by_time(model, request, by_key=by_key)
         if other not in {verdict.validity, Validity.UNKNOWN}:
-            raise HistoryError(
-                f"{problem}, as in concatenated logs, and the verdict is {verdict.validity} by lines but {other} by time: {advice}"
-            )
+            raise HistoryError(f"{problem}, and the verdict is {verdict.validity} by lines but {other} by time: {advice}")
     warn(f"{problem}, but the verdict follows the order of the lines: {advice}")
     return verdict
 

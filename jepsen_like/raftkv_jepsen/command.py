@@ -116,7 +116,9 @@ def check(  # noqa: PLR0917  (click passes them by name)
     parallel = processes > 1 and len(history.operations) >= MIN_PARALLEL_OPERATIONS
     with worker_pool(processes) if parallel else nullcontext() as executor:
         request = CheckRequest(history, log_file, Budget(max_steps, timeout, clock), executor)
-        verdict = check_in_order(found, request, by_key=independent, warn=lambda text: echo(f"Warning: {text}", err=True))
+        verdict = check_in_order(
+            found, request, by_key=independent, warn=lambda text: echo(f"Warning: {text}", err=True), strict=False
+        )
     if html is not None:
         write_report(verdict, html, title=", ".join(file.name for file in files))
     _show(verdict, verdict.history, clock.now() - begun)

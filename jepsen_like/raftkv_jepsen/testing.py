@@ -65,11 +65,13 @@ def check_history(
     the violations.
 
     Raises:
-        HistoryError: the history is invalid or ambiguous.
+        HistoryError: the history is invalid or ambiguous, as are concatenated logs whose times give the opposite verdict.
         ModelError: the model does not fit the history, raises, or returns an unhashable state.
     """
     request = CheckRequest(history, None if log is None else Path(log), Budget(max_steps, timeout, SystemClock()), None)
-    return check_in_order(find_model(model), request, by_key=independent, warn=lambda text: warnings.warn(text, stacklevel=4))
+    return check_in_order(
+        find_model(model), request, by_key=independent, warn=lambda text: warnings.warn(text, stacklevel=4), strict=True
+    )
 
 
 def write_report(verdict: Verdict, path: str | Path, *, title: str = "History") -> None:

@@ -9,6 +9,7 @@ import pytest
 from raftkv_jepsen import formats
 from raftkv_jepsen.command import run
 from raftkv_jepsen.order import by_time
+from raftkv_jepsen.testing import HistoryError, check_history, load_history
 
 
 def operation(process, f, value, begin, end):
@@ -42,15 +43,29 @@ def check(tmp_path, capsys):
     return check
 
 
+@pytest.fixture
+def is_ambiguous(check, tmp_path):
+    def is_ambiguous(events, dump=as_lines):
+        assert "as in concatenated logs" in check(events, dump=dump)[1]
+        with pytest.raises(HistoryError, match=r"by lines but \w+ by time"):
+            check_history(load_history(tmp_path / "a"), "register")
+        return True
+
+    return is_ambiguous
+
+
 WRITE = operation(1, "write", 1, 0, 1)
 STALE = operation(2, "read", None, 5, 6) + WRITE
 FRESH = operation(2, "read", 1, 5, 6) + WRITE
 
 
 @pytest.mark.parametrize(("events", "by_lines"), [(STALE, 0), (FRESH, 1)])
-def test_a_concatenation_with_two_verdicts_needs_the_option(check, events, by_lines):
+def test_a_concatenation_with_two_verdicts_gets_a_warning_from_the_command_and_an_error_in_python(
+    check, is_ambiguous, events, by_lines
+):
+    assert is_ambiguous(events)
     code, error = check(events)
-    assert code == 2
+    assert code == by_lines
     assert "line 3" in error
     assert "--order time" in error
     assert check(events, order="lines") == (by_lines, "")
@@ -66,8 +81,10 @@ def test_a_concatenation_with_two_verdicts_needs_the_option(check, events, by_li
     ],
     ids=["skewed clocks", "same verdict", "missing times"],
 )
-def test_other_contradictions_keep_their_verdict_with_a_warning(check, events):
+def test_other_contradictions_keep_their_verdict_with_a_warning(check, tmp_path, events):
     code, error = check(events)
+    with pytest.warns(UserWarning, match="time goes back"):
+        assert check_history(load_history(tmp_path / "a"), "register").validity == "ok"
     assert code == 0
     assert error.startswith("Warning: time goes back at line 3")
     assert "--order" in error
@@ -77,10 +94,10 @@ def test_the_messages_that_a_chaos_run_appends_cause_no_warning(check):
     assert check([*WRITE, {"type": "receive", "process": "recorder", "f": "lease", "time": 0.5}]) == (0, "")
 
 
-def test_jepsens_jitter_causes_no_warning_but_a_concatenation_is_noticed(check):
+def test_jepsens_jitter_causes_no_warning_but_a_concatenation_is_noticed(check, is_ambiguous):
     read = operation(2, "read", 1, 2, 3)
     assert check([WRITE[0], read[0], WRITE[1], read[1]], dump=edn) == (0, "")
-    assert check(FRESH, dump=edn)[0] == 2
+    assert is_ambiguous(FRESH, dump=edn)
 
 
 def test_files_are_merged_by_time_and_have_their_own_processes(check):
@@ -124,16 +141,16 @@ def test_only_a_small_jump_between_processes_is_jepsens_jitter(check, process, b
 
 
 @pytest.mark.parametrize("dump", [as_lines, edn_from_seconds])
-def test_jitter_does_not_hide_a_concatenation(check, dump):
+def test_jitter_does_not_hide_a_concatenation(check, is_ambiguous, dump):
     first, second = operation(2, "read", 1, 7, 8), operation(3, "read", 1, 7.5, 7.9999)
     reads = [first[0], second[0], first[1], second[1]]
-    assert check(reads + WRITE, dump=dump)[0] == 2
+    assert is_ambiguous(reads + WRITE, dump=dump)
     assert check(WRITE + reads, dump=dump)[0] == 0
 
 
-def test_a_fault_needs_a_time_only_for_time_order(check):
+def test_a_fault_needs_a_time_only_for_time_order(check, is_ambiguous):
     fault = {"type": "fault", "process": "nemesis", "f": "kill", "value": "start"}
-    assert check([*STALE, fault])[0] == 2
+    assert is_ambiguous([*STALE, fault])
     assert check([fault, *WRITE]) == (0, "")
     assert check([fault | {"time": 0}, *FRESH], order="time") == (0, "")
     for code, error in (check([fault, *FRESH], order="time"), check(WRITE, [fault])):
