@@ -39,7 +39,7 @@ from raftkv.torch._loop.torch_private import check_for_optimizers, check_for_tra
 from raftkv.torch._loop.training import TrainingRun, manifest_of, training_run
 from raftkv.torch._survival.finished_step import TrainedWeights
 from raftkv.torch._survival.survivors import Survivor, write_timeout
-from raftkv.training.aside import SKIPPED, flatten
+from raftkv.training.aside import flatten, skipped_folder
 from raftkv.training.manifest import Manifest, Progress
 
 NEWEST_TESTED = private.TRANSFORMERS.newest_tested
@@ -183,8 +183,8 @@ class RaftkvCallback(TrainerCallback):
 
     def _refuse_skipped_folder(self, named: object) -> None:
         """A program that takes any directory for a checkpoint would name it at each restart. A collective call."""
-        path, skipped = Path(str(named)), Path(self._folder, SKIPPED)
-        (is_named,) = any_worker(path.name == SKIPPED and path.resolve() == skipped.resolve())
+        path, skipped = Path(str(named)), skipped_folder(self._folder)
+        (is_named,) = any_worker(path.name == skipped.name and path.resolve() == skipped.resolve())
         if not is_named:
             return
         if self._run.saves.writes:

@@ -1,5 +1,6 @@
 """Moves incomplete saves to where no search for the last checkpoint finds them. A copy would need time, space, and file modes."""
 
+import os
 from contextlib import suppress
 from itertools import chain, count
 from pathlib import Path
@@ -13,9 +14,16 @@ _LAST = {TRAINER_STATE: 1, manifest.NAME: 2}
 """With both, what a kill leaves behind is skipped. Without the first, it would be deleted, and without the second, loaded."""
 
 
+def skipped_folder(folder: str) -> Path:
+    """`SKIPPED`, or one with this user's id if another user has created that and keeps others from writing to it."""
+    shared, own = Path(folder, SKIPPED), Path(folder, f"{SKIPPED}-{os.getuid()}")
+    is_closed = os.access(shared, os.F_OK) and not os.access(shared, os.W_OK | os.X_OK)
+    return own if is_closed or os.access(own, os.F_OK) else shared
+
+
 def free_path(folder: str, name: str) -> Path:
-    """In `SKIPPED`. Other jobs and trainings in the folder may have used the name."""
-    return _free(Path(folder, SKIPPED, name))
+    """In the `skipped_folder`. Other jobs and trainings may have used the name."""
+    return _free(skipped_folder(folder) / name)
 
 
 def _free(path: Path) -> Path:

@@ -1,6 +1,9 @@
 """The files of an incomplete save, across restarts and interrupted moves."""
 
+import os
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -99,3 +102,38 @@ def test_nodes_move_files_in_one_order_however_their_mounts_list_them(tmp_path, 
     monkeypatch.setattr(Path, "iterdir", lambda path: iter(sorted(listed(path), reverse=True)))
     aside.move(source, tmp_path / "aside")
     assert moved == ["a", "b", "trainer_state.json", manifest.NAME]
+
+
+AS_USER = """
+import os, sys
+from pathlib import Path
+from raftkv.training import aside
+
+os.umask(int(sys.argv[2]))
+os.setuid(int(sys.argv[1]))
+Path("checkpoint-4").mkdir()
+Path("checkpoint-4/optimizer.pt").write_text(sys.argv[1])
+target = aside.free_path(".", "step-4")
+target.parent.mkdir(exist_ok=True)
+aside.move(Path("checkpoint-4"), target)
+print(target)
+"""
+
+
+@pytest.mark.parametrize(("umask", "second"), [(0o022, "-1002/step-4"), (0o077, "-1002/step-4"), (0, "/step-4-3")])
+def test_users_who_share_a_directory_each_set_their_saves_aside(tmp_path, umask, second):
+    if subprocess.run([sys.executable, "-c", "import os; os.setuid(1002)"], capture_output=True, check=False).returncode:
+        pytest.skip("this machine lacks the privilege to run as another user")
+    tmp_path.chmod(0o1777)
+
+    def set_aside(user):
+        moved = subprocess.check_output([sys.executable, "-c", AS_USER, str(user), str(umask)], cwd=tmp_path, text=True).strip()
+        assert (tmp_path / moved / "optimizer.pt").read_text() == str(user)
+        return moved.removeprefix(aside.SKIPPED)
+
+    assert [set_aside(user) for user in (1001, 1001, 1002)] == ["/step-4", "/step-4-2", second]
+
+
+def test_a_user_keeps_their_own_folder_after_the_other_is_deleted(tmp_path):
+    (own := tmp_path / f"{aside.SKIPPED}-{os.getuid()}").mkdir()
+    assert aside.skipped_folder(str(tmp_path)) == own
