@@ -39,7 +39,6 @@ from raftkv.torch._loop.torch_private import check_for_optimizers, check_for_tra
 from raftkv.torch._loop.training import TrainingRun, manifest_of, training_run
 from raftkv.torch._survival.finished_step import TrainedWeights
 from raftkv.torch._survival.survivors import Survivor, write_timeout
-from raftkv.training.aside import flatten, skipped_folder
 from raftkv.training.manifest import Manifest, Progress
 
 NEWEST_TESTED = private.TRANSFORMERS.newest_tested
@@ -155,8 +154,6 @@ class RaftkvCallback(TrainerCallback):
         self._folder = run.training.folder
         run.saves.list_incomplete_files()
         any_worker(False)  # each worker may look for the last checkpoint, so the failed saves must be gone
-        if self._resumed is None:
-            self._refuse_skipped_folder(named)
         if (
             self._resumed is None
             and (earlier := instead_of_incomplete(find_named, run.training, run.saves.skipped)) is not None
@@ -164,8 +161,8 @@ class RaftkvCallback(TrainerCallback):
             if not earlier:  # only the program knows from where it starts without a checkpoint
                 moved = run.saves.set_aside_skipped()
                 raise ArgumentError(  # a ValueError, as the Trainer's for a missing checkpoint
-                    f"the checkpoint to resume from is incomplete, and has no earlier one. It is now {moved}."
-                    " Start again without it, or restore its files and pass its new path as resume_from_checkpoint"
+                    f"the checkpoint to resume from is incomplete, and has no earlier one. Its files are now {moved}."
+                    " Start again without it, or restore them in a new directory and pass that as resume_from_checkpoint"
                 )
             named = f"{self._folder}/{earlier[0]}"
         if self._resumed is not None:
@@ -180,19 +177,6 @@ class RaftkvCallback(TrainerCallback):
         self._data = TrainerData(trainer, run, self._resumed, self._global_batch, keep_batch_size=self.keep_batch_size)
         self._connect()
         return named
-
-    def _refuse_skipped_folder(self, named: object) -> None:
-        """A program that takes any directory for a checkpoint would name it at each restart. A collective call."""
-        path, skipped = Path(str(named)), skipped_folder(self._folder)
-        (is_named,) = any_worker(path.name == skipped.name and path.resolve() == skipped.resolve())
-        if not is_named:
-            return
-        if self._run.saves.writes:
-            flatten(skipped, skipped)
-        any_worker(False)  # a worker that ends would have the writer killed
-        raise ArgumentError(
-            f"{skipped} is no checkpoint. Its incomplete saves are now the files {skipped}--*. Start again without it"
-        )
 
     def _wrappers(self) -> dict[str, Any]:
         return {

@@ -1,6 +1,12 @@
-"""Moves incomplete saves to where no search for the last checkpoint finds them. A copy would need time, space, and file modes."""
+"""Moves incomplete saves to where no search for the last checkpoint finds them. A copy would need time, space, and file modes.
+
+They become hidden files beside the checkpoints, because programs take any directory or visible entry for a checkpoint:
+
+    checkpoint-4/a/b.pt  ->  .raftkv-step-4-world-6--a--b.pt.skipped
+"""
 
 import os
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import chain, count
 from pathlib import Path
@@ -8,50 +14,49 @@ from pathlib import Path
 from raftkv.training import manifest
 from raftkv.training.late_files import TRAINER_STATE
 
-SKIPPED = ".raftkv-skipped"
-"""The folder for saves that are set aside. It is hidden, because programs take any visible entry for a checkpoint."""
+SUFFIX = ".skipped"
+"""It keeps the files out of a search for weights or manifests."""
+MAX_PATH_BYTES = 180
+"""Of the old path in a new name, which may have 255."""
 _LAST = {TRAINER_STATE: 1, manifest.NAME: 2}
 """With both, what a kill leaves behind is skipped. Without the first, it would be deleted, and without the second, loaded."""
 
 
-def skipped_folder(folder: str) -> Path:
-    """`SKIPPED`, or one with this user's id if another user has created that and keeps others from writing to it."""
-    shared, own = Path(folder, SKIPPED), Path(folder, f"{SKIPPED}-{os.getuid()}")
-    is_closed = os.access(shared, os.F_OK) and not os.access(shared, os.W_OK | os.X_OK)
-    return own if is_closed or os.access(own, os.F_OK) else shared
+def free_prefix(folder: str, name: str) -> Path:
+    """For the files of one save. Other jobs and trainings in the folder may have used the name."""
+    taken = {each.name.partition("--")[0] for each in Path(folder).glob(".raftkv-*")}
+    return Path(folder, next(each for each in _numbered(f".raftkv-{name}") if each not in taken))
 
 
-def free_path(folder: str, name: str) -> Path:
-    """In the `skipped_folder`. Other jobs and trainings may have used the name."""
-    return _free(skipped_folder(folder) / name)
+def pattern(prefix: Path) -> Path:
+    """Matches the files of that save, for messages."""
+    return Path(f"{prefix}--*{SUFFIX}")
 
 
-def _free(path: Path) -> Path:
-    numbered = (path.with_name(f"{path.name}-{number}") for number in count(2))
-    return next(each for each in chain([path], numbered) if not each.exists())
+def flatten(save: Path, prefix: Path) -> None:
+    """Replaces a save by its files, without its manifest. Nodes that share a folder move them in one order."""
+
+    def move(source: Path) -> None:
+        with suppress(FileNotFoundError):  # another node may have moved it, and a bucket's folder vanishes with its last file
+            if source.is_symlink():  # it could lead to a directory
+                _free_file(prefix, f"{source.relative_to(save)}.link").write_bytes(os.fsencode(source.readlink()))
+                source.unlink()
+            elif source.is_dir():
+                for each in sorted(source.iterdir(), key=lambda each: (_LAST.get(each.name, 0), each.name)):
+                    move(each)
+                source.rmdir()
+            elif source == save / manifest.NAME:
+                source.unlink()
+            else:
+                source.rename(_free_file(prefix, str(source.relative_to(save))))
+
+    move(save)
 
 
-def move(source: Path, target: Path) -> None:
-    """Some mounts rename only files. Nodes that share a folder move them in one order, so that one of them finishes."""
-    try:
-        source.rename(target)
-    except OSError:
-        if not source.is_dir():
-            source.lstat()  # raises FileNotFoundError if another node has moved it
-            raise
-        target.mkdir(exist_ok=True)
-        for each in sorted(source.iterdir(), key=lambda each: (_LAST.get(each.name, 0), each.name)):
-            move(each, target / each.name)
-        with suppress(FileNotFoundError):  # in a bucket, a folder may vanish with its last file
-            source.rmdir()
+def _free_file(prefix: Path, path: str) -> Path:
+    name = os.fsencode(path.replace("/", "--"))[-MAX_PATH_BYTES:].decode(errors="ignore")
+    return next(each for numbered in _numbered(name) if not (each := Path(f"{prefix}--{numbered}{SUFFIX}")).exists())
 
 
-def flatten(source: Path, target: Path) -> None:
-    """Replaces a folder by files: its `a/b` becomes `target--a--b`."""
-    with suppress(FileNotFoundError):  # with save_on_each_node, another node may have moved it
-        if source.is_symlink() or not source.is_dir():
-            source.rename(_free(target))
-            return
-        for each in [*source.iterdir()]:
-            flatten(each, target.with_name(f"{target.name}--{each.name}"))
-        source.rmdir()
+def _numbered(name: str) -> Iterator[str]:
+    return chain([name], (f"{name}-{number}" for number in count(2)))

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shutil
+import subprocess
 import sys
 import time
 from functools import partial
@@ -348,6 +349,17 @@ def first_step(world):
     return int(re.search(r" trained (\d+)\.", world.output)[1])
 
 
+def restored(folder):
+    """The saves that are set aside, each restored by the manual's commands."""
+    manual = (Path(__file__).parents[2] / "docs/reference/checkpoints.md").read_text()
+    commands = re.search(r"^for file in .*?^done$", manual, re.DOTALL | re.MULTILINE)[0]
+    saves = []
+    for prefix in sorted({each.name.partition("--")[0] for each in folder.glob("saved/.raftkv-*.skipped")}):
+        subprocess.check_call(["bash", "-c", commands.replace(".raftkv-step-4-world-6", prefix)], cwd=folder / "saved")
+        saves.append((folder / "restored").rename(folder / prefix))
+    return saves
+
+
 def naming_the_last(*, otherwise, **options):
     scattering(named=get_last_checkpoint("saved") or otherwise, **options)
 
@@ -363,23 +375,22 @@ def test_a_program_chooses_again_if_the_last_checkpoint_is_incomplete_and_the_on
     assert " trained " not in job.run(fails=True).output
     assert not [each for each in os.listdir(tmp_path / "saved") if not each.startswith(".")]  # noqa: PTH208  # as programs look
     assert first_step(job.run(crash=7)) == first
-    assert [manifest.summarize(str(each)) for each in sorted(tmp_path.glob("saved/.raftkv-skipped/*"))] == saves
+    assert [manifest.summarize(str(each)) for each in restored(tmp_path)] == saves
 
 
-def naming_the_newest_directory(**options):
-    found = max(filter(Path.is_dir, Path("saved").glob("*")), key=os.path.getctime, default=None)
+def naming_any_directory(*, key, **options):
+    found = max(filter(Path.is_dir, Path("saved").glob("*")), key=key, default=None)
     scattering(named=found and str(found), **options)
 
 
-def test_a_program_that_takes_any_directory_for_a_checkpoint_gets_past_an_incomplete_one(endpoints, tmp_path):
-    job = Job(endpoints, tmp_path, naming_the_newest_directory)
+@pytest.mark.parametrize("key", [os.path.getctime, lambda path: int(path.name.split("-")[-1])], ids=["newest", "by number"])
+def test_a_program_that_takes_any_directory_for_a_checkpoint_gets_past_an_incomplete_one(endpoints, tmp_path, key):
+    job = Job(endpoints, tmp_path, partial(naming_any_directory, key=key))
     job.run(crash=5)
     files = manifest.summarize(str(tmp_path / "saved/checkpoint-4"))
-    for _ in range(2):
-        assert "Start again without it" in job.run(fails=True).output
+    assert "Start again without it" in job.run(fails=True).output
     assert first_step(job.run(crash=3)) == 1
-    kept = tmp_path.glob("saved/.raftkv-skipped--step-4-*")
-    assert {each.name.rpartition("--")[2]: manifest.summarize(str(each))[""] for each in kept} == files
+    assert [manifest.summarize(str(each)) for each in restored(tmp_path)] == [files]
 
 
 @pytest.mark.parametrize("second", ["at another mount point", "without access"])
@@ -387,10 +398,9 @@ def test_a_save_that_is_set_aside_replaces_no_other_and_each_worker_names_it(end
     def beside_another_jobs(**options):
         def taken_and_set_aside(saves):
             if saves.writes:
-                (taken := Path(f"saved/.raftkv-skipped/step-4-world-{saves.world}")).mkdir(parents=True)
-                (taken / "optimizer.pt").write_text("of another job")
+                Path(f"saved/.raftkv-step-4-world-{saves.world}--optimizer.pt.skipped").write_text("of another job")
             elif second == "without access":
-                aside.free_path = None
+                aside.free_prefix = None
             else:
                 saves.skipped = []
             return set_aside(saves)
@@ -402,28 +412,28 @@ def test_a_save_that_is_set_aside_replaces_no_other_and_each_worker_names_it(end
     job.run(2, crash=5)
     job.program = beside_another_jobs
     output = job.run(2, fails=True).output
-    other, kept = sorted(tmp_path.glob("saved/.raftkv-skipped/*"))
-    assert (other / "optimizer.pt").read_text() == "of another job"
-    assert re.findall(r"ArgumentError: .* It is now (\S+)\. ", output) == [str(kept)] * 2
+    other, kept = restored(tmp_path)
+    assert [each.read_text() for each in other.iterdir()] == ["of another job"]
+    assert re.findall(r"ArgumentError: .* are now (\S+)\. ", output) == [f"{tmp_path}/saved/{kept.name}--*.skipped"] * 2
 
 
 def test_nodes_that_share_a_folder_name_the_save_that_the_faster_one_has_set_aside(endpoints, tmp_path):
     def with_two_writers(**options):
         def set_aside_on_each_node(saves):
             if saves.writes:
-                aside.free_path = lambda *args: (time.sleep(0.5), free_path(*args))[1]
+                aside.free_prefix = lambda *args: (time.sleep(0.5), free_prefix(*args))[1]
             saves.writes = True
             return set_aside(saves)
 
-        free_path, set_aside, Saves.set_aside_skipped = aside.free_path, Saves.set_aside_skipped, set_aside_on_each_node
+        free_prefix, set_aside, Saves.set_aside_skipped = aside.free_prefix, Saves.set_aside_skipped, set_aside_on_each_node
         scattering(named=True, **options)
 
     job = Job(endpoints, tmp_path, scattering)
     job.run(2, crash=5)
     job.program = with_two_writers
     output = job.run(2, fails=True).output
-    (kept,) = tmp_path.glob("saved/.raftkv-skipped/*")
-    assert f"It is now {kept}. " in output
+    (kept,) = restored(tmp_path)
+    assert f"are now {tmp_path}/saved/{kept.name}--*.skipped. " in output
 
 
 def test_a_trainer_starts_in_a_deleted_working_directory(endpoints, tmp_path):
@@ -451,8 +461,8 @@ def test_the_only_save_of_a_training_that_began_at_a_named_checkpoint_stays_if_i
     lose_final_manifest(tmp_path / "saved/checkpoint-8")
     job.forget()
     output = job.run(fails=True).output
-    (kept,) = tmp_path.glob("saved/.raftkv-skipped/step-8-*")
-    assert f"It is now {kept}. " in output
+    (kept,) = restored(tmp_path)
+    assert f"are now {tmp_path}/saved/{kept.name}--*.skipped. " in output
     assert first_step(job.run(path=str(kept), notice=9)) == 9
 
 
@@ -495,21 +505,16 @@ def test_a_save_is_set_aside_on_a_mount_that_renames_only_files_and_has_no_modes
     job.run(crash=5)
     files = manifest.summarize(str(tmp_path / "saved/checkpoint-4"))
     assert " trained 1." in job.run(crash=2).output
-    assert [manifest.summarize(str(each)) for each in tmp_path.glob("saved/.raftkv-skipped/*")] == [files]
+    assert [manifest.summarize(str(each)) for each in restored(tmp_path)] == [files]
 
 
 def test_a_kill_while_a_save_is_set_aside_file_by_file_leaves_the_rest_marked(endpoints, tmp_path):
     def mounted(**options):
         def kill_at_the_last_file(event, args):
-            if event == "os.rename" and "checkpoint-4" in str(source := Path(args[0])):
-                if source.is_dir():
-                    raise PermissionError
-                if [*source.parent.iterdir()] == [source]:
-                    os._exit(1)
+            if event == "os.remove" and str(args[0]).endswith(f"checkpoint-4/{manifest.NAME}"):
+                os._exit(1)
 
         sys.addaudithook(kill_at_the_last_file)
-        listed = Path.iterdir
-        Path.iterdir = lambda path: iter(sorted(listed(path)))
         programs.Script(**options).run("transformers")
 
     job = Job(endpoints, tmp_path, "transformers")
@@ -588,8 +593,7 @@ def test_after_a_second_restart_an_incomplete_save_is_deleted_unless_the_program
     job.run(crash=3, before_optimizer=lambda _: adds and samples.write_text("of an evaluation"))
     job.run(crash=3, save_every=2)
     assert not samples.parent.exists()
-    assert [each.name for each in tmp_path.glob("saved/.raftkv-skipped/step-4-*/samples")] == ["samples"] * adds
-    assert (tmp_path / "saved/.raftkv-skipped").exists() == adds
+    assert [(each / "samples").read_text() for each in restored(tmp_path)] == ["of an evaluation"] * adds
 
 
 def test_naming_the_last_checkpoint_falls_back_after_a_kill_in_the_save_that_overwrites_it(endpoints, tmp_path):
@@ -693,7 +697,7 @@ def test_a_marked_save_with_an_added_file_takes_no_place_in_a_programs_own_rotat
     job.program = evaluated
     job.run(notice=6)
     assert [each.name for each in folder.glob("checkpoint-*")] == ["checkpoint-6"]
-    assert [*tmp_path.glob("saved/.raftkv-skipped/step-8-*/result")]
+    assert [*tmp_path.glob("saved/.raftkv-step-8-*--result.skipped")]
 
 
 def test_the_trainers_limit_counts_a_damaged_checkpoint(endpoints, tmp_path):

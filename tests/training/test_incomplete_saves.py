@@ -43,65 +43,98 @@ def test_a_later_save_in_the_same_place_gets_its_own_list_and_the_file_goes_with
     assert not [*tmp_path.iterdir()]
 
 
-@pytest.mark.parametrize("moves", range(4))
+def set_aside(save):
+    aside.flatten(save, aside.free_prefix(str(save.parent), "step-8"))
+
+
+def contents(folder):
+    return {each.name: each.read_text() for each in folder.iterdir()}
+
+
+@pytest.mark.parametrize("moves", range(3))
 def test_after_an_interrupted_move_no_file_remains_in_a_save_that_counts_as_failed(tmp_path, monkeypatch, moves):
-    source, rename, listed, moved = tmp_path / "checkpoint-8", Path.rename, Path.iterdir, []
+    source, rename, moved = tmp_path / "checkpoint-8", Path.rename, []
     saved = marked(source)
     for name in ("optimizer.pt", "val_samples"):
         (source / name).write_text("content")
 
-    def rename_file(path, target):
-        if path.is_dir():
-            raise PermissionError
+    def rename_some(path, target):
         if len(moved) == moves:
             raise SystemExit
         moved.append(rename(path, target))
 
-    monkeypatch.setattr(Path, "rename", rename_file)
-    monkeypatch.setattr(Path, "iterdir", lambda path: iter(sorted(listed(path))))
+    monkeypatch.setattr(Path, "rename", rename_some)
     with pytest.raises(SystemExit):
-        aside.move(source, tmp_path / "aside")
+        set_aside(source)
     assert manifest.read(saved.location).unfinished
-    assert saved.has_last_file() or not manifest.summarize(saved.location)
+    assert saved.has_last_file()
 
 
-def test_flattening_twice_replaces_no_file(tmp_path):
-    skipped = tmp_path / aside.SKIPPED
-    for job in ("first", "second"):
-        (skipped / "step-4-world-6").mkdir(parents=True)
-        (skipped / "step-4-world-6/optimizer.pt").write_text(job)
-        aside.flatten(skipped, skipped)
-    assert sorted(each.read_text() for each in tmp_path.iterdir()) == ["first", "second"]
+def test_two_saves_of_one_name_get_their_own_prefixes(tmp_path):
+    for name in ("first", "second"):
+        (tmp_path / "checkpoint-8").mkdir()
+        (tmp_path / "checkpoint-8" / name).write_text(name)
+        set_aside(tmp_path / "checkpoint-8")
+    assert contents(tmp_path) == {".raftkv-step-8--first.skipped": "first", ".raftkv-step-8-2--second.skipped": "second"}
 
 
-@pytest.mark.parametrize(("is_taken", "error"), [(True, FileNotFoundError), (False, PermissionError)])
-def test_a_refused_move_tells_whether_another_node_has_taken_the_source(tmp_path, monkeypatch, is_taken, error):
-    def refuse(path, _):
-        if is_taken:
-            path.unlink()
+def test_no_file_is_lost_and_no_directory_remains_whatever_the_save_contains(tmp_path):
+    save = tmp_path / "checkpoint-8"
+    marked(save)
+    paths = ["a/b", "a--b", f"a/{manifest.NAME}", f"{'é' * 120}/x", f"a/{'é' * 120}/x", os.fsdecode(b"\xff")]
+    for number, path in enumerate(paths):
+        (save / path).parent.mkdir(exist_ok=True)
+        (save / path).write_text(str(number))
+    (save / "empty").mkdir()
+    (save / "up").symlink_to("..")
+    set_aside(save)
+    assert sorted(contents(tmp_path).values()) == ["..", *map(str, range(len(paths))), "{}"]
+
+
+def test_a_linked_save_keeps_its_files_where_they_are(tmp_path):
+    saved = marked(tmp_path / "elsewhere")
+    (link := tmp_path / "saved/checkpoint-8").parent.mkdir()
+    link.symlink_to(saved.location)
+    set_aside(link)
+    assert [*contents(link.parent).values()] == [saved.location]
+    assert saved.has_last_file()
+
+
+def test_a_refused_move_leaves_the_save_marked(tmp_path, monkeypatch):
+    def refuse(*_):
         raise PermissionError
 
-    (tmp_path / "source").touch()
+    saved = marked(tmp_path / "checkpoint-8")
     monkeypatch.setattr(Path, "rename", refuse)
-    with pytest.raises(error):
-        aside.move(tmp_path / "source", tmp_path / "target")
+    with pytest.raises(PermissionError):
+        set_aside(Path(saved.location))
+    assert manifest.read(saved.location).unfinished
+
+
+def test_a_node_finishes_although_another_has_moved_the_save_meanwhile(tmp_path, monkeypatch):
+    save, prefix, rename = tmp_path / "checkpoint-8", tmp_path / ".raftkv-step-8", Path.rename
+    marked(save)
+    (save / "optimizer.pt").write_text("content")
+
+    def rename_second(path, target):
+        monkeypatch.undo()
+        aside.flatten(save, prefix)
+        rename(path, target)
+
+    monkeypatch.setattr(Path, "rename", rename_second)
+    aside.flatten(save, prefix)
+    assert sorted(contents(tmp_path).values()) == ["content", "{}"]
 
 
 def test_nodes_move_files_in_one_order_however_their_mounts_list_them(tmp_path, monkeypatch):
     source, rename, listed, moved = tmp_path / "checkpoint-8", Path.rename, Path.iterdir, []
     marked(source)
-    for name in "ab":
+    for name in "abz":
         (source / name).touch()
-
-    def rename_file(path, target):
-        if path.is_dir():
-            raise PermissionError
-        moved.append(rename(path, target).name)
-
-    monkeypatch.setattr(Path, "rename", rename_file)
+    monkeypatch.setattr(Path, "rename", lambda path, target: (moved.append(path.name), rename(path, target)))
     monkeypatch.setattr(Path, "iterdir", lambda path: iter(sorted(listed(path), reverse=True)))
-    aside.move(source, tmp_path / "aside")
-    assert moved == ["a", "b", "trainer_state.json", manifest.NAME]
+    set_aside(source)
+    assert moved == ["a", "b", "z", "trainer_state.json"]
 
 
 AS_USER = """
@@ -111,29 +144,17 @@ from raftkv.training import aside
 
 os.umask(int(sys.argv[2]))
 os.setuid(int(sys.argv[1]))
-Path("checkpoint-4").mkdir()
-Path("checkpoint-4/optimizer.pt").write_text(sys.argv[1])
-target = aside.free_path(".", "step-4")
-target.parent.mkdir(exist_ok=True)
-aside.move(Path("checkpoint-4"), target)
-print(target)
+Path("checkpoint-8").mkdir()
+Path("checkpoint-8/optimizer.pt").write_text(sys.argv[1])
+aside.flatten(Path("checkpoint-8"), aside.free_prefix(".", "step-8"))
 """
 
 
-@pytest.mark.parametrize(("umask", "second"), [(0o022, "-1002/step-4"), (0o077, "-1002/step-4"), (0, "/step-4-3")])
-def test_users_who_share_a_directory_each_set_their_saves_aside(tmp_path, umask, second):
+@pytest.mark.parametrize("umask", [0o022, 0o077])
+def test_users_who_share_a_directory_each_set_their_saves_aside(tmp_path, umask):
     if subprocess.run([sys.executable, "-c", "import os; os.setuid(1002)"], capture_output=True, check=False).returncode:
         pytest.skip("this machine lacks the privilege to run as another user")
     tmp_path.chmod(0o1777)
-
-    def set_aside(user):
-        moved = subprocess.check_output([sys.executable, "-c", AS_USER, str(user), str(umask)], cwd=tmp_path, text=True).strip()
-        assert (tmp_path / moved / "optimizer.pt").read_text() == str(user)
-        return moved.removeprefix(aside.SKIPPED)
-
-    assert [set_aside(user) for user in (1001, 1001, 1002)] == ["/step-4", "/step-4-2", second]
-
-
-def test_a_user_keeps_their_own_folder_after_the_other_is_deleted(tmp_path):
-    (own := tmp_path / f"{aside.SKIPPED}-{os.getuid()}").mkdir()
-    assert aside.skipped_folder(str(tmp_path)) == own
+    for user in ("1001", "1002"):
+        subprocess.check_call([sys.executable, "-c", AS_USER, user, str(umask)], cwd=tmp_path)
+    assert sorted(contents(tmp_path).values()) == ["1001", "1002"]

@@ -19,6 +19,7 @@ from typing import Any
 import torch.distributed as dist
 
 from raftkv.errors import RoundOverError
+from raftkv.log_line import log_line
 from raftkv.torch._loop.agreement import any_worker, from_all_workers, from_first_worker, sum_of_workers, world_rank
 from raftkv.torch._loop.program import Program, log_once
 from raftkv.torch._loop.records import ANNOUNCE_WAIT_S
@@ -227,30 +228,28 @@ class Saves:
         return any(each.unfinished and self._is_unchanged(each) for each in there)
 
     def set_aside_skipped(self) -> Path:
-        """Leaves the Trainer's skipped saves to the user, and returns the first worker's path of the latest. A collective call."""
+        """Leaves the Trainer's skipped saves to the user, and returns where the first worker has the latest. A collective call."""
         saves = [each for each in self.skipped if each.location == f"{self.training.folder}/checkpoint-{each.step}"]
         saves.sort(key=lambda each: each.step)
-        moves = [(each, self._path_aside(each) if self.writes else Path(each.location)) for each in saves]
+        moves = [(each, self._prefix_aside(each) if self.writes else Path(each.location)) for each in saves]
         any_worker(False)  # nodes that share the folder must choose the same names
-        latest = Path(self.training.folder, aside.SKIPPED)
-        for saved, target in moves:
-            latest = self._set_aside(saved, target)
+        latest = Path(self.training.folder)
+        for saved, prefix in moves:
+            latest = self._set_aside(saved, prefix)
         any_worker(False)  # a worker that ends would have the writer killed
         return from_first_worker(lambda: latest)
 
-    def _path_aside(self, saved: Manifest) -> Path:
-        return aside.free_path(self.training.folder, f"step-{saved.step}-world-{self.world}")
+    def _prefix_aside(self, saved: Manifest) -> Path:
+        return aside.free_prefix(self.training.folder, f"step-{saved.step}-world-{self.world}")
 
-    def _set_aside(self, saved: Manifest, target: Path) -> Path:
-        """Returns where it is now."""
+    def _set_aside(self, saved: Manifest, prefix: Path) -> Path:
+        """Returns a pattern for its files."""
         may_move = self.writes and saved.job == self.training.job and self._may_delete(saved) and not self._is_replaced()
         if may_move:
-            target.parent.mkdir(exist_ok=True)
-            with suppress(FileNotFoundError):  # with save_on_each_node, another node may have moved it
-                aside.move(Path(saved.location), target)
-                manifest.remove_manifest(str(target), f"it was the incomplete {saved.location}")
+            log_line(f"moving the files of {saved.location} to {aside.pattern(prefix)}: it is incomplete")
+            aside.flatten(Path(saved.location), prefix)
         self.skipped = without(self.skipped, [saved])
-        return target if may_move else Path(saved.location)
+        return aside.pattern(prefix) if may_move else Path(saved.location, "*")
 
     def disown_skipped(self) -> None:
         """Comes before the Trainer saves. After a start from nothing, it leaves skipped saves to the program for good.
@@ -288,7 +287,7 @@ class Saves:
             for each in without(incomplete, unchanged):
                 if each.step > step:
                     with suppress(OSError):  # the save matters more
-                        self._set_aside(each, self._path_aside(each))
+                        self._set_aside(each, self._prefix_aside(each))
 
     def beyond(self, limit: int, *, only_present: bool = False) -> list[Manifest]:
         """The checkpoints that a limit on their number deletes. `only_present`: for the writer, if the program may delete some."""
