@@ -161,7 +161,7 @@ class RaftkvCallback(TrainerCallback):
             if not earlier:  # only the program knows from where it starts without a checkpoint
                 moved = run.saves.set_aside_skipped()
                 raise ArgumentError(  # a ValueError, as the Trainer's for a missing checkpoint
-                    f"the checkpoint to resume from is incomplete, and has no earlier one. Its files are now {moved}."
+                    f"the checkpoint to resume from is incomplete, and has no earlier one. Look for its files at {moved}."
                     " Start again without it, or restore them in a new directory and pass that as resume_from_checkpoint"
                 )
             named = f"{self._folder}/{earlier[0]}"

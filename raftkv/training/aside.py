@@ -2,7 +2,7 @@
 
 They become hidden files beside the checkpoints, because programs take any directory or visible entry for a checkpoint:
 
-    checkpoint-4/a/b.pt  ->  .raftkv-step-4-world-6--a--b.pt.skipped
+    checkpoint-4/a/b.pt  ->  .raftkv-step-4-world-6--a--b.pt.0.skipped
 """
 
 import os
@@ -33,13 +33,22 @@ def pattern(prefix: Path) -> Path:
     return Path(f"{prefix}--*{SUFFIX}")
 
 
-def flatten(save: Path, prefix: Path) -> None:
-    """Replaces a save by its files, without its manifest. Nodes that share a folder move them in one order."""
+def flatten(save: Path, prefix: Path, rank: int) -> None:
+    """Replaces a save by its files, without its manifest. After an OSError, the rest of it still has that.
+
+    Nodes that share a folder move the files in one order. The new names have the mover's rank, because a mount with a stale listing
+    deletes the target of a rename before it finds the source missing.
+    """
+
+    def free_file(path: str) -> Path:
+        name = os.fsencode(path.replace("/", "--"))[-MAX_PATH_BYTES:].decode(errors="ignore")
+        files = (Path(f"{prefix}--{each}.{rank}{SUFFIX}") for each in _numbered(name))
+        return next(each for each in files if not each.exists())
 
     def move(source: Path) -> None:
         with suppress(FileNotFoundError):  # another node may have moved it, and a bucket's folder vanishes with its last file
             if source.is_symlink():  # it could lead to a directory
-                _free_file(prefix, f"{source.relative_to(save)}.link").write_bytes(os.fsencode(source.readlink()))
+                free_file(f"{source.relative_to(save)}.link").write_bytes(os.fsencode(source.readlink()))
                 source.unlink()
             elif source.is_dir():
                 for each in sorted(source.iterdir(), key=lambda each: (_LAST.get(each.name, 0), each.name)):
@@ -48,14 +57,9 @@ def flatten(save: Path, prefix: Path) -> None:
             elif source == save / manifest.NAME:
                 source.unlink()
             else:
-                source.rename(_free_file(prefix, str(source.relative_to(save))))
+                source.rename(free_file(str(source.relative_to(save))))
 
     move(save)
-
-
-def _free_file(prefix: Path, path: str) -> Path:
-    name = os.fsencode(path.replace("/", "--"))[-MAX_PATH_BYTES:].decode(errors="ignore")
-    return next(each for numbered in _numbered(name) if not (each := Path(f"{prefix}--{numbered}{SUFFIX}")).exists())
 
 
 def _numbered(name: str) -> Iterator[str]:

@@ -398,7 +398,7 @@ def test_a_save_that_is_set_aside_replaces_no_other_and_each_worker_names_it(end
     def beside_another_jobs(**options):
         def taken_and_set_aside(saves):
             if saves.writes:
-                Path(f"saved/.raftkv-step-4-world-{saves.world}--optimizer.pt.skipped").write_text("of another job")
+                Path(f"saved/.raftkv-step-4-world-{saves.world}--optimizer.pt.0.skipped").write_text("of another job")
             elif second == "without access":
                 aside.free_prefix = None
             else:
@@ -414,7 +414,7 @@ def test_a_save_that_is_set_aside_replaces_no_other_and_each_worker_names_it(end
     output = job.run(2, fails=True).output
     other, kept = restored(tmp_path)
     assert [each.read_text() for each in other.iterdir()] == ["of another job"]
-    assert re.findall(r"ArgumentError: .* are now (\S+)\. ", output) == [f"{tmp_path}/saved/{kept.name}--*.skipped"] * 2
+    assert re.findall(r"ArgumentError: .* its files at (\S+)\. ", output) == [f"{tmp_path}/saved/{kept.name}--*.skipped"] * 2
 
 
 def test_nodes_that_share_a_folder_name_the_save_that_the_faster_one_has_set_aside(endpoints, tmp_path):
@@ -433,7 +433,7 @@ def test_nodes_that_share_a_folder_name_the_save_that_the_faster_one_has_set_asi
     job.program = with_two_writers
     output = job.run(2, fails=True).output
     (kept,) = restored(tmp_path)
-    assert f"are now {tmp_path}/saved/{kept.name}--*.skipped. " in output
+    assert f"its files at {tmp_path}/saved/{kept.name}--*.skipped. " in output
 
 
 def test_a_trainer_starts_in_a_deleted_working_directory(endpoints, tmp_path):
@@ -462,7 +462,7 @@ def test_the_only_save_of_a_training_that_began_at_a_named_checkpoint_stays_if_i
     job.forget()
     output = job.run(fails=True).output
     (kept,) = restored(tmp_path)
-    assert f"are now {tmp_path}/saved/{kept.name}--*.skipped. " in output
+    assert f"its files at {tmp_path}/saved/{kept.name}--*.skipped. " in output
     assert first_step(job.run(path=str(kept), notice=9)) == 9
 
 
@@ -506,6 +506,27 @@ def test_a_save_is_set_aside_on_a_mount_that_renames_only_files_and_has_no_modes
     files = manifest.summarize(str(tmp_path / "saved/checkpoint-4"))
     assert " trained 1." in job.run(crash=2).output
     assert [manifest.summarize(str(each)) for each in restored(tmp_path)] == [files]
+
+
+def test_a_program_starts_anew_beside_a_save_whose_subfolder_it_cannot_empty(endpoints, tmp_path):
+    def refuse(event, args):
+        if event in {"os.rename", "os.remove"} and str(args[0]).endswith("by-root"):
+            raise PermissionError
+
+    def unprivileged(**options):
+        sys.addaudithook(refuse)
+        programs.Script(**options).run("transformers")
+
+    job, added = Job(endpoints, tmp_path, "transformers"), tmp_path / "saved/checkpoint-4/eval/by-root"
+    job.run(crash=5)
+    added.parent.mkdir()
+    added.write_text("result")
+    lose_final_manifest(tmp_path / "saved/checkpoint-4")
+    job.forget()
+    job.program = partial(trying, unprivileged)
+    world = job.run()
+    assert "WARNING: cannot move all files" in world.output
+    assert first_step(world) == 1
 
 
 def test_a_kill_while_a_save_is_set_aside_file_by_file_leaves_the_rest_marked(endpoints, tmp_path):
@@ -697,7 +718,7 @@ def test_a_marked_save_with_an_added_file_takes_no_place_in_a_programs_own_rotat
     job.program = evaluated
     job.run(notice=6)
     assert [each.name for each in folder.glob("checkpoint-*")] == ["checkpoint-6"]
-    assert [*tmp_path.glob("saved/.raftkv-step-8-*--result.skipped")]
+    assert [*tmp_path.glob("saved/.raftkv-step-8-*--result.0.skipped")]
 
 
 def test_the_trainers_limit_counts_a_damaged_checkpoint(endpoints, tmp_path):

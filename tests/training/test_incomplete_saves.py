@@ -1,9 +1,11 @@
 """The files of an incomplete save, across restarts and interrupted moves."""
 
+import errno
 import os
 import shutil
 import subprocess
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -44,7 +46,7 @@ def test_a_later_save_in_the_same_place_gets_its_own_list_and_the_file_goes_with
 
 
 def set_aside(save):
-    aside.flatten(save, aside.free_prefix(str(save.parent), "step-8"))
+    aside.flatten(save, aside.free_prefix(str(save.parent), "step-8"), 0)
 
 
 def contents(folder):
@@ -75,7 +77,7 @@ def test_two_saves_of_one_name_get_their_own_prefixes(tmp_path):
         (tmp_path / "checkpoint-8").mkdir()
         (tmp_path / "checkpoint-8" / name).write_text(name)
         set_aside(tmp_path / "checkpoint-8")
-    assert contents(tmp_path) == {".raftkv-step-8--first.skipped": "first", ".raftkv-step-8-2--second.skipped": "second"}
+    assert contents(tmp_path) == {".raftkv-step-8--first.0.skipped": "first", ".raftkv-step-8-2--second.0.skipped": "second"}
 
 
 def test_no_file_is_lost_and_no_directory_remains_whatever_the_save_contains(tmp_path):
@@ -111,18 +113,23 @@ def test_a_refused_move_leaves_the_save_marked(tmp_path, monkeypatch):
     assert manifest.read(saved.location).unfinished
 
 
-def test_a_node_finishes_although_another_has_moved_the_save_meanwhile(tmp_path, monkeypatch):
+@pytest.mark.parametrize("is_stale", [False, True])
+def test_no_file_is_lost_if_another_node_has_moved_the_save_meanwhile(tmp_path, monkeypatch, is_stale):
     save, prefix, rename = tmp_path / "checkpoint-8", tmp_path / ".raftkv-step-8", Path.rename
     marked(save)
     (save / "optimizer.pt").write_text("content")
 
     def rename_second(path, target):
         monkeypatch.undo()
-        aside.flatten(save, prefix)
+        aside.flatten(save, prefix, 1)
+        if is_stale:  # as rclone does
+            target.unlink(missing_ok=True)
+            raise OSError(errno.EIO, "no source")
         rename(path, target)
 
     monkeypatch.setattr(Path, "rename", rename_second)
-    aside.flatten(save, prefix)
+    with pytest.raises(OSError, match="no source") if is_stale else nullcontext():
+        aside.flatten(save, prefix, 0)
     assert sorted(contents(tmp_path).values()) == ["content", "{}"]
 
 
@@ -146,7 +153,7 @@ os.umask(int(sys.argv[2]))
 os.setuid(int(sys.argv[1]))
 Path("checkpoint-8").mkdir()
 Path("checkpoint-8/optimizer.pt").write_text(sys.argv[1])
-aside.flatten(Path("checkpoint-8"), aside.free_prefix(".", "step-8"))
+aside.flatten(Path("checkpoint-8"), aside.free_prefix(".", "step-8"), 0)
 """
 
 
