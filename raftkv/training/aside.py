@@ -59,7 +59,12 @@ def flatten(save: Path, prefix: Path, rank: int) -> None:
             else:
                 source.rename(free_file(str(source.relative_to(save))))
 
-    move(save)
+    try:
+        move(save)
+    except PermissionError:  # as in another user's subfolder; a rotation by step would keep the rest in place of a checkpoint
+        rest = save.rename(free_file("rest"))
+        with suppress(OSError):
+            (rest / manifest.NAME).unlink()
 
 
 def _numbered(name: str) -> Iterator[str]:

@@ -508,25 +508,55 @@ def test_a_save_is_set_aside_on_a_mount_that_renames_only_files_and_has_no_modes
     assert [manifest.summarize(str(each)) for each in restored(tmp_path)] == [files]
 
 
-def test_a_program_starts_anew_beside_a_save_whose_subfolder_it_cannot_empty(endpoints, tmp_path):
+def unable_to_move(name, error, **options):
+    refused = {"os.rename", "os.remove"} if error is PermissionError else {"os.rename"}
+
     def refuse(event, args):
-        if event in {"os.rename", "os.remove"} and str(args[0]).endswith("by-root"):
-            raise PermissionError
+        if event in refused and str(args[0]).endswith(name):
+            raise error
 
-    def unprivileged(**options):
-        sys.addaudithook(refuse)
-        programs.Script(**options).run("transformers")
+    sys.addaudithook(refuse)
+    programs.Script(**options).run("transformers")
 
+
+@pytest.mark.parametrize("error", [PermissionError, OSError])
+def test_a_program_starts_anew_beside_a_save_whose_subfolder_it_cannot_empty(endpoints, tmp_path, error):
     job, added = Job(endpoints, tmp_path, "transformers"), tmp_path / "saved/checkpoint-4/eval/by-root"
     job.run(crash=5)
     added.parent.mkdir()
     added.write_text("result")
     lose_final_manifest(tmp_path / "saved/checkpoint-4")
     job.forget()
-    job.program = partial(trying, unprivileged)
-    world = job.run()
-    assert "WARNING: cannot move all files" in world.output
-    assert first_step(world) == 1
+    job.program = partial(trying, partial(unable_to_move, added.name, error))
+    assert first_step(job.run(crash=3)) == 1
+    assert [each.read_text() for each in tmp_path.glob("saved/*/eval/by-root")] == ["result"]
+
+
+@pytest.mark.parametrize(("error", "has_own_rotation"), [(OSError, False), (PermissionError, False), (PermissionError, True)])
+def test_after_a_refused_move_the_rotation_spares_the_new_checkpoint_and_the_added_file(
+    endpoints, tmp_path, error, has_own_rotation
+):
+    def rotate(*_, **__):
+        for each in sorted(tmp_path.glob("saved/checkpoint-*"))[:-1]:
+            shutil.rmtree(each)
+
+    def add(step):
+        if step == 5:
+            added.write_text("result")
+            os.utime(added.parent, (0, 0))  # the Trainer's rotation takes it for the oldest
+
+    def evaluated(**options):
+        if has_own_rotation:
+            transformers.Trainer._rotate_checkpoints = rotate
+        unable_to_move(added.name, error, before_optimizer=add, keep=1, **options)
+
+    job, added = Job(endpoints, tmp_path, "transformers"), tmp_path / "saved/checkpoint-8/added"
+    job.run(crash=9)
+    lose_final_manifest(added.parent)
+    job.program = evaluated
+    job.run(notice=6)
+    assert [each.read_text() for each in tmp_path.glob("saved/*/added")] == ["result"]
+    assert first_step(job.run(notice=7)) == 7
 
 
 def test_a_kill_while_a_save_is_set_aside_file_by_file_leaves_the_rest_marked(endpoints, tmp_path):

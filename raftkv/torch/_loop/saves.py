@@ -244,16 +244,16 @@ class Saves:
 
     def _set_aside(self, saved: Manifest, prefix: Path) -> Path:
         """Returns a pattern for its files. A failed move only warns, because the program may get on without it."""
-        self.skipped = without(self.skipped, [saved])
-        if self.writes and saved.job == self.training.job and self._may_delete(saved) and not self._is_replaced():
+        may_move = self.writes and saved.job == self.training.job and self._may_delete(saved) and not self._is_replaced()
+        if may_move:
             log_line(f"moving the files of {saved.location} to {aside.pattern(prefix)}: it is incomplete")
             try:
                 aside.flatten(Path(saved.location), prefix, world_rank())
             except OSError as error:
                 log_line(f"WARNING: cannot move all files of {saved.location}. If it remains, move it away yourself: {error}")
-            else:
-                return aside.pattern(prefix)
-        return Path(saved.location, "*")
+                return aside.pattern(prefix)  # it stays skipped, so that the rotation spares it and the usable ones
+        self.skipped = without(self.skipped, [saved])
+        return aside.pattern(prefix) if may_move else Path(saved.location, "*")
 
     def disown_skipped(self) -> None:
         """Comes before the Trainer saves. After a start from nothing, it leaves skipped saves to the program for good.
