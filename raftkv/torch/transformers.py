@@ -457,7 +457,7 @@ class RaftkvCallback(TrainerCallback):
             counts_best = not saves.has_diverged and any(each.location == best for each in beyond(limit))
             old = [each for each in beyond(max(1, limit - counts_best)) if each.location != best]
             saves.delete(old, f"it is beyond save_total_limit={limit}", keep_records=not saves.has_diverged)
-        else:
+        elif not saves.has_later_unmoved:  # a rotation by step would keep only that
             private.rotate(trainer, self._folder, by_time=not is_older(transformers.__version__, OLDEST))
 
     def _replaces_rotation(self) -> bool:

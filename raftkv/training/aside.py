@@ -59,12 +59,15 @@ def flatten(save: Path, prefix: Path, rank: int) -> None:
             else:
                 source.rename(free_file(str(source.relative_to(save))))
 
-    try:
-        move(save)
-    except PermissionError:  # as in another user's subfolder; a rotation by step would keep the rest in place of a checkpoint
-        rest = save.rename(free_file("rest"))
-        with suppress(OSError):
-            (rest / manifest.NAME).unlink()
+    move(save)
+
+
+def rename_rest(save: Path, prefix: Path, rank: int) -> Path:
+    """Hides what `flatten` has left from a rotation. The name ends in 0, for programs that sort all directories by their number."""
+    rest = save.rename(f"{prefix}--rest.{rank}-0")
+    with suppress(OSError):
+        (rest / manifest.NAME).unlink()
+    return rest
 
 
 def _numbered(name: str) -> Iterator[str]:

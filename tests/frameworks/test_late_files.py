@@ -508,36 +508,39 @@ def test_a_save_is_set_aside_on_a_mount_that_renames_only_files_and_has_no_modes
     assert [manifest.summarize(str(each)) for each in restored(tmp_path)] == [files]
 
 
-def unable_to_move(name, error, **options):
-    refused = {"os.rename", "os.remove"} if error is PermissionError else {"os.rename"}
-
+def refusing_renames(names, **options):
     def refuse(event, args):
-        if event in refused and str(args[0]).endswith(name):
-            raise error
+        if event == "os.rename" and Path(args[0]).name in names:
+            raise OSError
 
     sys.addaudithook(refuse)
     programs.Script(**options).run("transformers")
 
 
-@pytest.mark.parametrize("error", [PermissionError, OSError])
-def test_a_program_starts_anew_beside_a_save_whose_subfolder_it_cannot_empty(endpoints, tmp_path, error):
+def test_a_program_starts_anew_beside_a_save_whose_subfolder_it_cannot_empty(endpoints, tmp_path):
     job, added = Job(endpoints, tmp_path, "transformers"), tmp_path / "saved/checkpoint-4/eval/by-root"
     job.run(crash=5)
     added.parent.mkdir()
     added.write_text("result")
     lose_final_manifest(tmp_path / "saved/checkpoint-4")
     job.forget()
-    job.program = partial(trying, partial(unable_to_move, added.name, error))
-    assert first_step(job.run(crash=3)) == 1
-    assert [each.read_text() for each in tmp_path.glob("saved/*/eval/by-root")] == ["result"]
+    job.program = partial(trying, partial(refusing_renames, [added.name]))
+    world = job.run(crash=3)
+    assert "WARNING: cannot move all files" in world.output
+    assert first_step(world) == 1
+    assert added.read_text() == "result"
 
 
-@pytest.mark.parametrize(("error", "has_own_rotation"), [(OSError, False), (PermissionError, False), (PermissionError, True)])
-def test_after_a_refused_move_the_rotation_spares_the_new_checkpoint_and_the_added_file(
-    endpoints, tmp_path, error, has_own_rotation
-):
+@pytest.mark.parametrize(
+    ("refused", "rotation"),
+    [("added", "callback"), ("added checkpoint-8", "default"), ("added checkpoint-8", "overridden")],
+)
+def test_after_a_refused_move_the_rotation_spares_the_new_checkpoint_and_the_added_file(endpoints, tmp_path, refused, rotation):
+    def by_step(pattern):
+        return sorted(tmp_path.glob(f"saved/{pattern}/"), key=lambda each: int(each.name.rpartition("-")[2]))
+
     def rotate(*_, **__):
-        for each in sorted(tmp_path.glob("saved/checkpoint-*"))[:-1]:
+        for each in by_step("checkpoint-*")[:-1]:
             shutil.rmtree(each)
 
     def add(step):
@@ -546,9 +549,11 @@ def test_after_a_refused_move_the_rotation_spares_the_new_checkpoint_and_the_add
             os.utime(added.parent, (0, 0))  # the Trainer's rotation takes it for the oldest
 
     def evaluated(**options):
-        if has_own_rotation:
+        if rotation == "overridden":
             transformers.Trainer._rotate_checkpoints = rotate
-        unable_to_move(added.name, error, before_optimizer=add, keep=1, **options)
+        if rotation == "callback":
+            transformers.DefaultFlowCallback.on_save = rotate
+        refusing_renames(refused.split(), before_optimizer=add, keep=1, **options)
 
     job, added = Job(endpoints, tmp_path, "transformers"), tmp_path / "saved/checkpoint-8/added"
     job.run(crash=9)
@@ -557,6 +562,8 @@ def test_after_a_refused_move_the_rotation_spares_the_new_checkpoint_and_the_add
     job.run(notice=6)
     assert [each.read_text() for each in tmp_path.glob("saved/*/added")] == ["result"]
     assert first_step(job.run(notice=7)) == 7
+    job.run()
+    assert by_step("checkpoint-*") == by_step("*")[-1:] == [tmp_path / "saved/checkpoint-12"]
 
 
 def test_a_kill_while_a_save_is_set_aside_file_by_file_leaves_the_rest_marked(endpoints, tmp_path):

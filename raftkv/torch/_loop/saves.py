@@ -7,6 +7,7 @@ If saves outran their uploads, a rotation would delete each before it is complet
 stays until it is complete or overdue.
 """
 
+import os
 import posixpath
 import re
 from collections.abc import Callable, Iterable, Sequence
@@ -51,6 +52,7 @@ class Saves:
         self.skipped: list[Manifest] = []
         """As in `Choice`, until they are superseded."""
         self._own_files: dict[str, dict[str, str]] = {}
+        self._unmoved: set[str] = set()
         self._complete_serial = 0
         """No checkpoint with a higher one was seen complete."""
         self._awaited_serial = self._overdue_serial = -1
@@ -242,18 +244,26 @@ class Saves:
     def _prefix_aside(self, saved: Manifest) -> Path:
         return aside.free_prefix(self.training.folder, f"step-{saved.step}-world-{self.world}")
 
-    def _set_aside(self, saved: Manifest, prefix: Path) -> Path:
+    def _set_aside(self, saved: Manifest, prefix: Path, *, rotation_follows: bool = False) -> Path:
         """Returns a pattern for its files. A failed move only warns, because the program may get on without it."""
-        may_move = self.writes and saved.job == self.training.job and self._may_delete(saved) and not self._is_replaced()
-        if may_move:
+        found = Path(saved.location, "*")
+        if self.writes and saved.job == self.training.job and self._may_delete(saved) and not self._is_replaced():
             log_line(f"moving the files of {saved.location} to {aside.pattern(prefix)}: it is incomplete")
             try:
-                aside.flatten(Path(saved.location), prefix, world_rank())
+                _move(Path(saved.location), prefix, may_rename=rotation_follows)
             except OSError as error:
                 log_line(f"WARNING: cannot move all files of {saved.location}. If it remains, move it away yourself: {error}")
-                return aside.pattern(prefix)  # it stays skipped, so that the rotation spares it and the usable ones
+                self._unmoved.add(saved.location)  # and it stays skipped, so that the rotation spares it and the usable ones
+                return found if os.path.exists(saved.location) else aside.pattern(prefix)  # noqa: PTH110 (Path.exists may raise)
+            found = aside.pattern(prefix)
         self.skipped = without(self.skipped, [saved])
-        return aside.pattern(prefix) if may_move else Path(saved.location, "*")
+        return found
+
+    @property
+    def has_later_unmoved(self) -> bool:
+        """Whether a save that could not be set aside has a later step than the latest checkpoint."""
+        unmoved = [each for each in self.skipped if each.location in self._unmoved]
+        return any(each.step > latest.step for each in unmoved for latest in self.checkpoints[:1])
 
     def disown_skipped(self) -> None:
         """Comes before the Trainer saves. After a start from nothing, it leaves skipped saves to the program for good.
@@ -291,7 +301,7 @@ class Saves:
             for each in without(incomplete, unchanged):
                 if each.step > step:
                     with suppress(OSError):  # the save matters more
-                        self._set_aside(each, self._prefix_aside(each))
+                        self._set_aside(each, self._prefix_aside(each), rotation_follows=True)
 
     def beyond(self, limit: int, *, only_present: bool = False) -> list[Manifest]:
         """The checkpoints that a limit on their number deletes. `only_present`: for the writer, if the program may delete some."""
@@ -439,6 +449,16 @@ class Saves:
         """A folder in which this training neither overwrites nor rotates the checkpoints of others."""
         name = re.sub(r"[^\w.-]", "_", f"job-{self.training.job}-{self.training.name}")
         return posixpath.join(self.training.folder, name)
+
+
+def _move(save: Path, prefix: Path, *, may_rename: bool) -> None:
+    """A renamed directory stays for good, and a program may take it for a checkpoint. That is still better than a wrong rotation."""
+    try:
+        aside.flatten(save, prefix, world_rank())
+    except OSError as error:
+        if not may_rename:
+            raise
+        log_line(f"WARNING: the rest of {save} is now in {aside.rename_rest(save, prefix, world_rank())}: {error}")
 
 
 def _is_debris(skipped: Manifest) -> bool:
