@@ -159,7 +159,7 @@ class RaftkvCallback(TrainerCallback):
             and (earlier := instead_of_incomplete(find_named, run.training, run.saves.skipped)) is not None
         ):
             if not earlier:  # only the program knows from where it starts without a checkpoint
-                moved = run.saves.set_aside_skipped()
+                moved = " or ".join(map(str, run.saves.set_aside_skipped()))
                 raise ArgumentError(  # a ValueError, as the Trainer's for a missing checkpoint
                     f"the checkpoint to resume from is incomplete, and has no earlier one. Look for its files at {moved}."
                     " Start again without it, or restore them in a new directory and pass that as resume_from_checkpoint"
@@ -457,7 +457,7 @@ class RaftkvCallback(TrainerCallback):
             counts_best = not saves.has_diverged and any(each.location == best for each in beyond(limit))
             old = [each for each in beyond(max(1, limit - counts_best)) if each.location != best]
             saves.delete(old, f"it is beyond save_total_limit={limit}", keep_records=not saves.has_diverged)
-        elif not saves.has_later_unmoved:  # a rotation by step would keep only that
+        else:
             private.rotate(trainer, self._folder, by_time=not is_older(transformers.__version__, OLDEST))
 
     def _replaces_rotation(self) -> bool:

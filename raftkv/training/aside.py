@@ -11,6 +11,7 @@ from contextlib import suppress
 from itertools import chain, count
 from pathlib import Path
 
+from raftkv.log_line import log_line
 from raftkv.training import manifest
 from raftkv.training.late_files import TRAINER_STATE
 
@@ -33,7 +34,22 @@ def pattern(prefix: Path) -> Path:
     return Path(f"{prefix}--*{SUFFIX}")
 
 
-def flatten(save: Path, prefix: Path, rank: int) -> None:
+def clear(save: Path, prefix: Path, rank: int) -> None:
+    """As `flatten`, with last resorts. If the directory stayed, a rotation by step would keep it in place of a usable checkpoint."""
+    rest = Path(f"{prefix}--rest.{rank}-0")  # first for programs that sort all directories by their last number
+    try:
+        flatten(save, prefix, rank)
+    except OSError as error:
+        try:
+            save.rename(rest)
+        except OSError:  # some mounts rename only files
+            flatten(save, prefix, rank, or_delete=True)
+        else:
+            log_line(f"WARNING: the rest of {save} is now in {rest}: {error}")
+            (rest / manifest.NAME).unlink(missing_ok=True)
+
+
+def flatten(save: Path, prefix: Path, rank: int, *, or_delete: bool = False) -> None:
     """Replaces a save by its files, without its manifest. After an OSError, the rest of it still has that.
 
     Nodes that share a folder move the files in one order. The new names have the mover's rank, because a mount with a stale listing
@@ -57,17 +73,22 @@ def flatten(save: Path, prefix: Path, rank: int) -> None:
             elif source == save / manifest.NAME:
                 source.unlink()
             else:
-                source.rename(free_file(str(source.relative_to(save))))
+                _rename(source, free_file(str(source.relative_to(save))), or_delete=or_delete)
 
-    move(save)
+    try:
+        move(save)
+    except OSError:  # a file may have come meanwhile
+        move(save)
 
 
-def rename_rest(save: Path, prefix: Path, rank: int) -> Path:
-    """Hides what `flatten` has left from a rotation. The name ends in 0, for programs that sort all directories by their number."""
-    rest = save.rename(f"{prefix}--rest.{rank}-0")
-    with suppress(OSError):
-        (rest / manifest.NAME).unlink()
-    return rest
+def _rename(source: Path, target: Path, *, or_delete: bool) -> None:
+    try:
+        source.rename(target)
+    except OSError as error:
+        if not or_delete or isinstance(error, FileNotFoundError):
+            raise
+        log_line(f"WARNING: deleting {source}: it cannot be moved out of an incomplete save: {error}")
+        source.unlink()
 
 
 def _numbered(name: str) -> Iterator[str]:

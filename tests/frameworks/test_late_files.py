@@ -533,7 +533,7 @@ def test_a_program_starts_anew_beside_a_save_whose_subfolder_it_cannot_empty(end
 
 @pytest.mark.parametrize(
     ("refused", "rotation"),
-    [("added", "callback"), ("added checkpoint-8", "default"), ("added checkpoint-8", "overridden")],
+    [("added", "callback"), ("optimizer.pt checkpoint-8", "callback"), ("optimizer.pt checkpoint-8", "default")],
 )
 def test_after_a_refused_move_the_rotation_spares_the_new_checkpoint_and_the_added_file(endpoints, tmp_path, refused, rotation):
     def by_step(pattern):
@@ -549,8 +549,6 @@ def test_after_a_refused_move_the_rotation_spares_the_new_checkpoint_and_the_add
             os.utime(added.parent, (0, 0))  # the Trainer's rotation takes it for the oldest
 
     def evaluated(**options):
-        if rotation == "overridden":
-            transformers.Trainer._rotate_checkpoints = rotate
         if rotation == "callback":
             transformers.DefaultFlowCallback.on_save = rotate
         refusing_renames(refused.split(), before_optimizer=add, keep=1, **options)
@@ -560,10 +558,32 @@ def test_after_a_refused_move_the_rotation_spares_the_new_checkpoint_and_the_add
     lose_final_manifest(added.parent)
     job.program = evaluated
     job.run(notice=6)
-    assert [each.read_text() for each in tmp_path.glob("saved/*/added")] == ["result"]
+    assert [each.read_text() for each in tmp_path.rglob("*added*")] == ["result"]
     assert first_step(job.run(notice=7)) == 7
     job.run()
     assert by_step("checkpoint-*") == by_step("*")[-1:] == [tmp_path / "saved/checkpoint-12"]
+
+
+def test_all_that_remains_of_finished_saves_is_set_aside_before_a_rotation_by_step(endpoints, tmp_path):
+    def rotate(*_, **__):
+        for each in sorted(tmp_path.glob("saved/checkpoint-*"))[:-1]:
+            shutil.rmtree(each)
+
+    def seeded(**options):
+        transformers.DefaultFlowCallback.on_save = rotate
+        naming("seed", **options)
+
+    job = Job(endpoints, tmp_path, "transformers")
+    job.run(crash=9)
+    (tmp_path / "saved/checkpoint-4").rename(tmp_path / "seed")
+    (tmp_path / "seed" / manifest.NAME).unlink()
+    files = manifest.summarize(str(tmp_path / "saved/checkpoint-8"))
+    lose_final_manifest(tmp_path / "saved/checkpoint-8")
+    job.forget()
+    job.program = seeded
+    job.run(notice=6)
+    assert [manifest.summarize(str(each)) for each in restored(tmp_path)] == [files]
+    assert first_step(job.run(notice=7)) == 7
 
 
 def test_a_kill_while_a_save_is_set_aside_file_by_file_leaves_the_rest_marked(endpoints, tmp_path):

@@ -5,7 +5,6 @@ import os
 import shutil
 import subprocess
 import sys
-from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -128,9 +127,43 @@ def test_no_file_is_lost_if_another_node_has_moved_the_save_meanwhile(tmp_path, 
         rename(path, target)
 
     monkeypatch.setattr(Path, "rename", rename_second)
-    with pytest.raises(OSError, match="no source") if is_stale else nullcontext():
-        aside.flatten(save, prefix, 0)
+    aside.flatten(save, prefix, 0)
     assert sorted(contents(tmp_path).values()) == ["content", "{}"]
+
+
+def test_a_file_that_comes_during_the_move_is_moved_too(tmp_path, monkeypatch):
+    save, rename = tmp_path / "checkpoint-8", Path.rename
+    marked(save)
+
+    def add_and_rename(path, target):
+        monkeypatch.undo()
+        (save / "added").write_text("result")
+        rename(path, target)
+
+    monkeypatch.setattr(Path, "rename", add_and_rename)
+    set_aside(save)
+    assert sorted(contents(tmp_path).values()) == ["result", "{}"]
+    assert not save.exists()
+
+
+@pytest.mark.parametrize(("refused", "kept"), [({"b"}, "abc"), ({"b", "checkpoint-8"}, "ac")])
+def test_before_a_save_a_file_is_deleted_only_if_neither_it_nor_its_directory_can_be_renamed(
+    tmp_path, monkeypatch, refused, kept
+):
+    save, rename = tmp_path / "checkpoint-8", Path.rename
+    marked(save)
+    for name in "abc":
+        (save / name).write_text(name)
+
+    def refuse(path, target):
+        if path.name in refused:
+            raise OSError
+        return rename(path, target)
+
+    monkeypatch.setattr(Path, "rename", refuse)
+    aside.clear(save, tmp_path / ".raftkv-step-8", 0)
+    assert sorted(each.read_text() for each in tmp_path.rglob("*") if each.is_file()) == [*kept, "{}"]
+    assert not save.exists()
 
 
 def test_nodes_move_files_in_one_order_however_their_mounts_list_them(tmp_path, monkeypatch):

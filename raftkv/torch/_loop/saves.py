@@ -7,7 +7,6 @@ If saves outran their uploads, a rotation would delete each before it is complet
 stays until it is complete or overdue.
 """
 
-import os
 import posixpath
 import re
 from collections.abc import Callable, Iterable, Sequence
@@ -52,7 +51,6 @@ class Saves:
         self.skipped: list[Manifest] = []
         """As in `Choice`, until they are superseded."""
         self._own_files: dict[str, dict[str, str]] = {}
-        self._unmoved: set[str] = set()
         self._complete_serial = 0
         """No checkpoint with a higher one was seen complete."""
         self._awaited_serial = self._overdue_serial = -1
@@ -229,41 +227,34 @@ class Saves:
                 return True
         return any(each.unfinished and self._is_unchanged(each) for each in there)
 
-    def set_aside_skipped(self) -> Path:
+    def set_aside_skipped(self) -> list[Path]:
         """Leaves the Trainer's skipped saves to the user, and returns where the first worker has the latest. A collective call."""
         saves = [each for each in self.skipped if each.location == f"{self.training.folder}/checkpoint-{each.step}"]
         saves.sort(key=lambda each: each.step)
         moves = [(each, self._prefix_aside(each) if self.writes else Path(each.location)) for each in saves]
         any_worker(False)  # nodes that share the folder must choose the same names
-        latest = Path(self.training.folder)
+        latest = [Path(self.training.folder)]
         for saved, prefix in moves:
-            latest = self._set_aside(saved, prefix)
+            latest = self._set_aside(saved, prefix, aside.flatten)
         any_worker(False)  # a worker that ends would have the writer killed
         return from_first_worker(lambda: latest)
 
     def _prefix_aside(self, saved: Manifest) -> Path:
         return aside.free_prefix(self.training.folder, f"step-{saved.step}-world-{self.world}")
 
-    def _set_aside(self, saved: Manifest, prefix: Path, *, rotation_follows: bool = False) -> Path:
-        """Returns a pattern for its files. A failed move only warns, because the program may get on without it."""
+    def _set_aside(self, saved: Manifest, prefix: Path, move: Callable[[Path, Path, int], None]) -> list[Path]:
+        """Returns patterns for its files. A failed move only warns, because the program may get on without it."""
         found = Path(saved.location, "*")
         if self.writes and saved.job == self.training.job and self._may_delete(saved) and not self._is_replaced():
             log_line(f"moving the files of {saved.location} to {aside.pattern(prefix)}: it is incomplete")
             try:
-                _move(Path(saved.location), prefix, may_rename=rotation_follows)
+                move(Path(saved.location), prefix, world_rank())
             except OSError as error:
                 log_line(f"WARNING: cannot move all files of {saved.location}. If it remains, move it away yourself: {error}")
-                self._unmoved.add(saved.location)  # and it stays skipped, so that the rotation spares it and the usable ones
-                return found if os.path.exists(saved.location) else aside.pattern(prefix)  # noqa: PTH110 (Path.exists may raise)
+                return [aside.pattern(prefix), found]  # it stays skipped, so that the rotation spares the usable ones
             found = aside.pattern(prefix)
         self.skipped = without(self.skipped, [saved])
-        return found
-
-    @property
-    def has_later_unmoved(self) -> bool:
-        """Whether a save that could not be set aside has a later step than the latest checkpoint."""
-        unmoved = [each for each in self.skipped if each.location in self._unmoved]
-        return any(each.step > latest.step for each in unmoved for latest in self.checkpoints[:1])
+        return [found]
 
     def disown_skipped(self) -> None:
         """Comes before the Trainer saves. After a start from nothing, it leaves skipped saves to the program for good.
@@ -281,13 +272,12 @@ class Saves:
     def delete_incomplete(self, step: int, *, resumed: int) -> None:
         """Comes before the Trainer saves that step. A rotation would keep a skipped, incomplete save in place of a usable one.
 
-        It stays if it is all that remains of finished saves, or if the training has `resumed` after its step: it may be the best.
-        One with added files stays too, but is set aside if a rotation by step would take it for the latest.
+        It stays if the training has `resumed` after its step: it may be the best. One that has added files, or is all that remains
+        of finished saves, stays too, but is set aside if a rotation by step would take it for the latest.
         """
         if not self.writes:
             return
         others = [each for each in self.skipped if each.step != step and not (each.survivor or each.is_copy)]
-        others = [each for each in others if self.checkpoints or not each.follows_save]
         others = [each for each in others if each.step > resumed and not each.is_programs]
         with suppress(ValueError):  # a manifest is just arriving
             current = self._on_disk(others)  # files may have arrived since the resume
@@ -296,12 +286,12 @@ class Saves:
                 for each in current
                 if each.unfinished or (each.scattered and each.step > step and each.lack(each.late_files))
             ]
-            unchanged = [*filter(self._is_unchanged, incomplete)]
-            self.delete(unchanged, f"it is still incomplete, and the training has gone on to save step {step}")
-            for each in without(incomplete, unchanged):
+            unwanted = [each for each in incomplete if (self.checkpoints or not each.follows_save) and self._is_unchanged(each)]
+            self.delete(unwanted, f"it is still incomplete, and the training has gone on to save step {step}")
+            for each in without(incomplete, unwanted):
                 if each.step > step:
                     with suppress(OSError):  # the save matters more
-                        self._set_aside(each, self._prefix_aside(each), rotation_follows=True)
+                        self._set_aside(each, self._prefix_aside(each), aside.clear)
 
     def beyond(self, limit: int, *, only_present: bool = False) -> list[Manifest]:
         """The checkpoints that a limit on their number deletes. `only_present`: for the writer, if the program may delete some."""
@@ -449,16 +439,6 @@ class Saves:
         """A folder in which this training neither overwrites nor rotates the checkpoints of others."""
         name = re.sub(r"[^\w.-]", "_", f"job-{self.training.job}-{self.training.name}")
         return posixpath.join(self.training.folder, name)
-
-
-def _move(save: Path, prefix: Path, *, may_rename: bool) -> None:
-    """A renamed directory stays for good, and a program may take it for a checkpoint. That is still better than a wrong rotation."""
-    try:
-        aside.flatten(save, prefix, world_rank())
-    except OSError as error:
-        if not may_rename:
-            raise
-        log_line(f"WARNING: the rest of {save} is now in {aside.rename_rest(save, prefix, world_rank())}: {error}")
 
 
 def _is_debris(skipped: Manifest) -> bool:
