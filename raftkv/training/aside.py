@@ -1,4 +1,4 @@
-"""Moves incomplete saves to where no search for the last checkpoint finds them. A copy would need time, space, and file modes.
+"""Moves incomplete saves to where no search for the last checkpoint finds them. A copy needs time and space: it is the last resort.
 
 They become hidden files beside the checkpoints, because programs take any directory or visible entry for a checkpoint:
 
@@ -6,6 +6,7 @@ They become hidden files beside the checkpoints, because programs take any direc
 """
 
 import os
+import shutil
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import chain, count
@@ -43,13 +44,13 @@ def clear(save: Path, prefix: Path, rank: int) -> None:
         try:
             save.rename(rest)
         except OSError:  # some mounts rename only files
-            flatten(save, prefix, rank, or_delete=True)
+            flatten(save, prefix, rank, or_copy=True)
         else:
             log_line(f"WARNING: the rest of {save} is now in {rest}: {error}")
             (rest / manifest.NAME).unlink(missing_ok=True)
 
 
-def flatten(save: Path, prefix: Path, rank: int, *, or_delete: bool = False) -> None:
+def flatten(save: Path, prefix: Path, rank: int, *, or_copy: bool = False) -> None:
     """Replaces a save by its files, without its manifest. After an OSError, the rest of it still has that.
 
     Nodes that share a folder move the files in one order. The new names have the mover's rank, because a mount with a stale listing
@@ -73,7 +74,7 @@ def flatten(save: Path, prefix: Path, rank: int, *, or_delete: bool = False) -> 
             elif source == save / manifest.NAME:
                 source.unlink()
             else:
-                _rename(source, free_file(str(source.relative_to(save))), or_delete=or_delete)
+                _rename(source, free_file(str(source.relative_to(save))), or_copy=or_copy)
 
     try:
         move(save)
@@ -81,13 +82,17 @@ def flatten(save: Path, prefix: Path, rank: int, *, or_delete: bool = False) -> 
         move(save)
 
 
-def _rename(source: Path, target: Path, *, or_delete: bool) -> None:
+def _rename(source: Path, target: Path, *, or_copy: bool) -> None:
     try:
         source.rename(target)
     except OSError as error:
-        if not or_delete or isinstance(error, FileNotFoundError):
+        if not or_copy or isinstance(error, FileNotFoundError | PermissionError):  # each try would leave another copy
             raise
-        log_line(f"WARNING: deleting {source}: it cannot be moved out of an incomplete save: {error}")
+        try:
+            shutil.copyfile(source, target)
+        except OSError:
+            target.unlink(missing_ok=True)
+            raise
         source.unlink()
 
 

@@ -533,7 +533,7 @@ def test_a_program_starts_anew_beside_a_save_whose_subfolder_it_cannot_empty(end
 
 @pytest.mark.parametrize(
     ("refused", "rotation"),
-    [("added", "callback"), ("optimizer.pt checkpoint-8", "callback"), ("optimizer.pt checkpoint-8", "default")],
+    [("added", "callback"), ("added checkpoint-8", "callback"), ("added checkpoint-8", "default")],
 )
 def test_after_a_refused_move_the_rotation_spares_the_new_checkpoint_and_the_added_file(endpoints, tmp_path, refused, rotation):
     def by_step(pattern):
@@ -564,7 +564,7 @@ def test_after_a_refused_move_the_rotation_spares_the_new_checkpoint_and_the_add
     assert by_step("checkpoint-*") == by_step("*")[-1:] == [tmp_path / "saved/checkpoint-12"]
 
 
-def test_all_that_remains_of_finished_saves_is_set_aside_before_a_rotation_by_step(endpoints, tmp_path):
+def test_all_that_remains_of_later_steps_neither_misleads_a_rotation_by_step_nor_keeps_its_space(endpoints, tmp_path):
     def rotate(*_, **__):
         for each in sorted(tmp_path.glob("saved/checkpoint-*"))[:-1]:
             shutil.rmtree(each)
@@ -577,12 +577,11 @@ def test_all_that_remains_of_finished_saves_is_set_aside_before_a_rotation_by_st
     job.run(crash=9)
     (tmp_path / "saved/checkpoint-4").rename(tmp_path / "seed")
     (tmp_path / "seed" / manifest.NAME).unlink()
-    files = manifest.summarize(str(tmp_path / "saved/checkpoint-8"))
     lose_final_manifest(tmp_path / "saved/checkpoint-8")
     job.forget()
     job.program = seeded
     job.run(notice=6)
-    assert [manifest.summarize(str(each)) for each in restored(tmp_path)] == [files]
+    assert [*tmp_path.glob("saved/**/*optimizer*")] == [tmp_path / "saved/checkpoint-6/optimizer.pt"]
     assert first_step(job.run(notice=7)) == 7
 
 

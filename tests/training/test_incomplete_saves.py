@@ -146,10 +146,8 @@ def test_a_file_that_comes_during_the_move_is_moved_too(tmp_path, monkeypatch):
     assert not save.exists()
 
 
-@pytest.mark.parametrize(("refused", "kept"), [({"b"}, "abc"), ({"b", "checkpoint-8"}, "ac")])
-def test_before_a_save_a_file_is_deleted_only_if_neither_it_nor_its_directory_can_be_renamed(
-    tmp_path, monkeypatch, refused, kept
-):
+@pytest.mark.parametrize("refused", [{"b"}, {"b", "checkpoint-8"}])
+def test_before_a_save_the_directory_goes_and_its_files_stay_whichever_rename_is_refused(tmp_path, monkeypatch, refused):
     save, rename = tmp_path / "checkpoint-8", Path.rename
     marked(save)
     for name in "abc":
@@ -162,8 +160,27 @@ def test_before_a_save_a_file_is_deleted_only_if_neither_it_nor_its_directory_ca
 
     monkeypatch.setattr(Path, "rename", refuse)
     aside.clear(save, tmp_path / ".raftkv-step-8", 0)
-    assert sorted(each.read_text() for each in tmp_path.rglob("*") if each.is_file()) == [*kept, "{}"]
+    assert sorted(each.read_text() for each in tmp_path.rglob("*") if each.is_file()) == [*"abc", "{}"]
     assert not save.exists()
+
+
+@pytest.mark.parametrize("error", [PermissionError, OSError])
+def test_a_file_that_can_be_neither_renamed_nor_copied_stays_in_its_marked_save(tmp_path, monkeypatch, error):
+    def refuse(*_):
+        raise error
+
+    def fill_disk(_, target):
+        target.touch()
+        raise OSError(errno.ENOSPC, "full")
+
+    saved = marked(tmp_path / "checkpoint-8")
+    monkeypatch.setattr(Path, "rename", refuse)
+    monkeypatch.setattr(shutil, "copyfile", fill_disk)
+    with pytest.raises(error):
+        aside.clear(Path(saved.location), tmp_path / ".raftkv-step-8", 0)
+    assert [*tmp_path.iterdir()] == [Path(saved.location)]
+    assert manifest.read(saved.location).unfinished
+    assert saved.has_last_file()
 
 
 def test_nodes_move_files_in_one_order_however_their_mounts_list_them(tmp_path, monkeypatch):

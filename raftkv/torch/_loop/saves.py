@@ -272,12 +272,13 @@ class Saves:
     def delete_incomplete(self, step: int, *, resumed: int) -> None:
         """Comes before the Trainer saves that step. A rotation would keep a skipped, incomplete save in place of a usable one.
 
-        It stays if the training has `resumed` after its step: it may be the best. One that has added files, or is all that remains
-        of finished saves, stays too, but is set aside if a rotation by step would take it for the latest.
+        It stays if it is all that remains of earlier steps, or if the training has `resumed` after its step: it may be the best.
+        One with added files stays too, but is set aside if a rotation by step would take it for the latest.
         """
         if not self.writes:
             return
         others = [each for each in self.skipped if each.step != step and not (each.survivor or each.is_copy)]
+        others = [each for each in others if self.checkpoints or not each.follows_save or each.step > step]
         others = [each for each in others if each.step > resumed and not each.is_programs]
         with suppress(ValueError):  # a manifest is just arriving
             current = self._on_disk(others)  # files may have arrived since the resume
@@ -286,9 +287,9 @@ class Saves:
                 for each in current
                 if each.unfinished or (each.scattered and each.step > step and each.lack(each.late_files))
             ]
-            unwanted = [each for each in incomplete if (self.checkpoints or not each.follows_save) and self._is_unchanged(each)]
-            self.delete(unwanted, f"it is still incomplete, and the training has gone on to save step {step}")
-            for each in without(incomplete, unwanted):
+            unchanged = [*filter(self._is_unchanged, incomplete)]
+            self.delete(unchanged, f"it is still incomplete, and the training has gone on to save step {step}")
+            for each in without(incomplete, unchanged):
                 if each.step > step:
                     with suppress(OSError):  # the save matters more
                         self._set_aside(each, self._prefix_aside(each), aside.clear)
