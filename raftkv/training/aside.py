@@ -5,6 +5,7 @@ They become hidden files beside the checkpoints, because programs take any direc
     checkpoint-4/a/b.pt  ->  .raftkv-step-4-world-6--a--b.pt.0.skipped
 """
 
+import errno
 import os
 import shutil
 from collections.abc import Iterator
@@ -22,6 +23,8 @@ MAX_PATH_BYTES = 180
 """Of the old path in a new name, which may have 255."""
 _LAST = {TRAINER_STATE: 1, manifest.NAME: 2}
 """With both, what a kill leaves behind is skipped. Without the first, it would be deleted, and without the second, loaded."""
+_CANNOT_RENAME = {errno.ENOTSUP, errno.ENOSYS, errno.EXDEV}
+"""After other errors, the rename may have happened, or the file may be undeletable, so that each try would leave another copy."""
 
 
 def free_prefix(folder: str, name: str) -> Path:
@@ -86,7 +89,7 @@ def _rename(source: Path, target: Path, *, or_copy: bool) -> None:
     try:
         source.rename(target)
     except OSError as error:
-        if not or_copy or isinstance(error, FileNotFoundError | PermissionError):  # each try would leave another copy
+        if not or_copy or error.errno not in _CANNOT_RENAME:
             raise
         try:
             shutil.copyfile(source, target)

@@ -1,5 +1,6 @@
 """Checkpoints that lack an upload, and the correct programs that look alike."""
 
+import errno
 import json
 import os
 import re
@@ -511,7 +512,7 @@ def test_a_save_is_set_aside_on_a_mount_that_renames_only_files_and_has_no_modes
 def refusing_renames(names, **options):
     def refuse(event, args):
         if event == "os.rename" and Path(args[0]).name in names:
-            raise OSError
+            raise OSError(errno.ENOTSUP, "refused")
 
     sys.addaudithook(refuse)
     programs.Script(**options).run("transformers")
@@ -562,6 +563,18 @@ def test_after_a_refused_move_the_rotation_spares_the_new_checkpoint_and_the_add
     assert first_step(job.run(notice=7)) == 7
     job.run()
     assert by_step("checkpoint-*") == by_step("*")[-1:] == [tmp_path / "saved/checkpoint-12"]
+
+
+def test_a_training_saves_on_though_the_manifest_of_a_skipped_save_has_become_unreadable(endpoints, tmp_path):
+    def refuse(event, args):
+        if event == "open" and str(args[0]).endswith(f"checkpoint-6/{manifest.NAME}"):
+            raise OSError(errno.EIO, "deleted in the bucket, but still listed")
+
+    job = Job(endpoints, tmp_path, "transformers")
+    job.run(notice=6)
+    lose_final_manifest(tmp_path / "saved/checkpoint-6")
+    job.run(notice=9, before_optimizer=lambda step: step == 5 and sys.addaudithook(refuse))
+    assert first_step(job.run()) == 10
 
 
 def test_all_that_remains_of_later_steps_neither_misleads_a_rotation_by_step_nor_keeps_its_space(endpoints, tmp_path):

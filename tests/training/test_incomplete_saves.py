@@ -155,7 +155,7 @@ def test_before_a_save_the_directory_goes_and_its_files_stay_whichever_rename_is
 
     def refuse(path, target):
         if path.name in refused:
-            raise OSError
+            raise OSError(errno.ENOTSUP, "it is open")
         return rename(path, target)
 
     monkeypatch.setattr(Path, "rename", refuse)
@@ -164,10 +164,27 @@ def test_before_a_save_the_directory_goes_and_its_files_stay_whichever_rename_is
     assert not save.exists()
 
 
-@pytest.mark.parametrize("error", [PermissionError, OSError])
-def test_a_file_that_can_be_neither_renamed_nor_copied_stays_in_its_marked_save(tmp_path, monkeypatch, error):
+def test_a_rename_that_fails_after_it_took_effect_loses_no_file(tmp_path, monkeypatch):
+    save, rename = tmp_path / "checkpoint-8", Path.rename
+    marked(save)
+    for name in "abc":
+        (save / name).write_text(name)
+
+    def lose_reply(path, target):
+        if path.is_file():
+            rename(path, target)
+        raise OSError(errno.EIO, "no reply")
+
+    monkeypatch.setattr(Path, "rename", lose_reply)
+    with pytest.raises(OSError, match="no reply"):
+        aside.clear(save, tmp_path / ".raftkv-step-8", 0)
+    assert sorted(each.read_text() for each in tmp_path.glob("*.skipped")) == [*"abc", "{}"]
+
+
+@pytest.mark.parametrize(("code", "error"), [(errno.EBUSY, "refused"), (errno.ENOTSUP, "full")])
+def test_a_file_that_can_be_neither_renamed_nor_copied_stays_in_its_marked_save(tmp_path, monkeypatch, code, error):
     def refuse(*_):
-        raise error
+        raise OSError(code, "refused")
 
     def fill_disk(_, target):
         target.touch()
@@ -176,7 +193,7 @@ def test_a_file_that_can_be_neither_renamed_nor_copied_stays_in_its_marked_save(
     saved = marked(tmp_path / "checkpoint-8")
     monkeypatch.setattr(Path, "rename", refuse)
     monkeypatch.setattr(shutil, "copyfile", fill_disk)
-    with pytest.raises(error):
+    with pytest.raises(OSError, match=error):
         aside.clear(Path(saved.location), tmp_path / ".raftkv-step-8", 0)
     assert [*tmp_path.iterdir()] == [Path(saved.location)]
     assert manifest.read(saved.location).unfinished

@@ -280,7 +280,7 @@ class Saves:
         others = [each for each in self.skipped if each.step != step and not (each.survivor or each.is_copy)]
         others = [each for each in others if self.checkpoints or not each.follows_save or each.step > step]
         others = [each for each in others if each.step > resumed and not each.is_programs]
-        with suppress(ValueError):  # a manifest is just arriving
+        with suppress(OSError, ValueError):  # a manifest is just arriving, or a mount still lists a deleted one
             current = self._on_disk(others)  # files may have arrived since the resume
             incomplete = [
                 each
@@ -446,7 +446,7 @@ def _is_debris(skipped: Manifest) -> bool:
     """Reads the manifest again, because files may have arrived since the resume."""
     try:
         saved = manifest.read(skipped.location)
-    except ValueError:
+    except (OSError, ValueError):
         return False
     if saved is None or (saved.job, saved.serial) != (skipped.job, skipped.serial):
         return False
