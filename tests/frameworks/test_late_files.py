@@ -577,6 +577,37 @@ def test_a_training_saves_on_though_the_manifest_of_a_skipped_save_has_become_un
     assert first_step(job.run()) == 10
 
 
+@pytest.mark.parametrize("event", ["open", "os.rename"])
+@pytest.mark.parametrize("hook", ["on_save", "_rotate_checkpoints", None])
+def test_if_a_later_save_cannot_be_removed_only_a_program_that_may_rotate_fails(endpoints, tmp_path, event, hook):
+    def refuse(happens, args):
+        if happens == event and "checkpoint-8" in str(args[0]):
+            raise OSError(errno.EIO, "an outage")
+
+    def rotate(*_, **__):
+        for each in sorted(tmp_path.glob("saved/checkpoint-*"))[:-1]:
+            shutil.rmtree(each, ignore_errors=True)
+
+    def begin_outage(step):
+        if step == 5:
+            (tmp_path / "saved/checkpoint-8/added").touch()
+            sys.addaudithook(refuse)
+
+    def in_outage(**options):
+        del programs.Hooks.on_save
+        if hook:
+            setattr(transformers.DefaultFlowCallback if hook == "on_save" else transformers.Trainer, hook, rotate)
+        programs.Script(before_optimizer=begin_outage, keep=1, **options).run("transformers")
+
+    job = Job(endpoints, tmp_path, "transformers")
+    job.run(crash=9)
+    lose_final_manifest(tmp_path / "saved/checkpoint-8")
+    job.program = in_outage
+    assert "cannot remove a skipped save" in job.run(notice=6, fails=bool(hook)).output
+    job.program = "transformers"
+    assert first_step(job.run(notice=7)) == (5 if hook else 7)
+
+
 def test_all_that_remains_of_later_steps_neither_misleads_a_rotation_by_step_nor_keeps_its_space(endpoints, tmp_path):
     def rotate(*_, **__):
         for each in sorted(tmp_path.glob("saved/checkpoint-*"))[:-1]:

@@ -106,6 +106,13 @@ def has_own_save(trainer: Trainer) -> bool:
     return not all(module.startswith(("transformers.", "trl.")) for module in modules)
 
 
+def runs_code_at_saves(trainer: Trainer) -> bool:
+    """Whether the program has its own saving, rotation, or callback after a save."""
+    modules = [getattr(each.on_save, "__globals__", {}).get("__name__", "") for each in trainer.callback_handler.callbacks]
+    has_callback = not all(module.startswith(("transformers.", "raftkv.")) for module in modules)
+    return has_callback or has_own_save(trainer) or has_own_rotation(trainer)
+
+
 def has_own_rotation(trainer: Trainer) -> bool:
     """Whether the program has replaced a function that chooses the checkpoints to delete, for example to keep milestones."""
     functions = [getattr(trainer, name, None) for name in ("_rotate_checkpoints", "_sorted_checkpoints")]

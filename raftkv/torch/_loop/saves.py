@@ -235,26 +235,25 @@ class Saves:
         any_worker(False)  # nodes that share the folder must choose the same names
         latest = [Path(self.training.folder)]
         for saved, prefix in moves:
-            latest = self._set_aside(saved, prefix, aside.flatten)
+            try:
+                latest = [self._set_aside(saved, prefix, aside.flatten)]
+            except OSError as error:  # the program may get on without the move
+                log_line(f"WARNING: cannot move all files of {saved.location}. If it remains, move it away yourself: {error}")
+                latest = [aside.pattern(prefix), Path(saved.location, "*")]
         any_worker(False)  # a worker that ends would have the writer killed
         return from_first_worker(lambda: latest)
 
     def _prefix_aside(self, saved: Manifest) -> Path:
         return aside.free_prefix(self.training.folder, f"step-{saved.step}-world-{self.world}")
 
-    def _set_aside(self, saved: Manifest, prefix: Path, move: Callable[[Path, Path, int], None]) -> list[Path]:
-        """Returns patterns for its files. A failed move only warns, because the program may get on without it."""
-        found = Path(saved.location, "*")
-        if self.writes and saved.job == self.training.job and self._may_delete(saved) and not self._is_replaced():
+    def _set_aside(self, saved: Manifest, prefix: Path, move: Callable[[Path, Path, int], None]) -> Path:
+        """Returns a pattern for its files. After an OSError it stays skipped, so that the rotation spares the usable ones."""
+        may_move = self.writes and saved.job == self.training.job and self._may_delete(saved) and not self._is_replaced()
+        if may_move:
             log_line(f"moving the files of {saved.location} to {aside.pattern(prefix)}: it is incomplete")
-            try:
-                move(Path(saved.location), prefix, world_rank())
-            except OSError as error:
-                log_line(f"WARNING: cannot move all files of {saved.location}. If it remains, move it away yourself: {error}")
-                return [aside.pattern(prefix), found]  # it stays skipped, so that the rotation spares the usable ones
-            found = aside.pattern(prefix)
+            move(Path(saved.location), prefix, world_rank())
         self.skipped = without(self.skipped, [saved])
-        return [found]
+        return aside.pattern(prefix) if may_move else Path(saved.location, "*")
 
     def disown_skipped(self) -> None:
         """Comes before the Trainer saves. After a start from nothing, it leaves skipped saves to the program for good.
@@ -274,13 +273,14 @@ class Saves:
 
         It stays if it is all that remains of earlier steps, or if the training has `resumed` after its step: it may be the best.
         One with added files stays too, but is set aside if a rotation by step would take it for the latest.
+        After an OSError, such a save may remain.
         """
         if not self.writes:
             return
         others = [each for each in self.skipped if each.step != step and not (each.survivor or each.is_copy)]
         others = [each for each in others if self.checkpoints or not each.follows_save or each.step > step]
         others = [each for each in others if each.step > resumed and not each.is_programs]
-        with suppress(OSError, ValueError):  # a manifest is just arriving, or a mount still lists a deleted one
+        with suppress(ValueError):  # a manifest is just arriving
             current = self._on_disk(others)  # files may have arrived since the resume
             incomplete = [
                 each
@@ -291,8 +291,7 @@ class Saves:
             self.delete(unchanged, f"it is still incomplete, and the training has gone on to save step {step}")
             for each in without(incomplete, unchanged):
                 if each.step > step:
-                    with suppress(OSError):  # the save matters more
-                        self._set_aside(each, self._prefix_aside(each), aside.clear)
+                    self._set_aside(each, self._prefix_aside(each), aside.clear)
 
     def beyond(self, limit: int, *, only_present: bool = False) -> list[Manifest]:
         """The checkpoints that a limit on their number deletes. `only_present`: for the writer, if the program may delete some."""
@@ -444,12 +443,11 @@ class Saves:
 
 def _is_debris(skipped: Manifest) -> bool:
     """Reads the manifest again, because files may have arrived since the resume."""
-    try:
+    with suppress(OSError, ValueError):  # a mount may still list a deleted save
         saved = manifest.read(skipped.location)
-    except (OSError, ValueError):
-        return False
-    if saved is None or (saved.job, saved.serial) != (skipped.job, skipped.serial):
-        return False
-    if saved.survivor:
-        return saved.survivor == OFFERED
-    return saved.completed().unfinished and not storage.exists(f"{saved.location}/{TRAINER_STATE}")
+        if saved is None or (saved.job, saved.serial) != (skipped.job, skipped.serial):
+            return False
+        if saved.survivor:
+            return saved.survivor == OFFERED
+        return saved.completed().unfinished and not storage.exists(f"{saved.location}/{TRAINER_STATE}")
+    return False
