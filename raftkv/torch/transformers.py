@@ -419,7 +419,7 @@ class RaftkvCallback(TrainerCallback):
         if any(each.location == location for each in self._run.saves.skipped):
             log(f"overwriting {location}: the resume has skipped it, and its step is trained again")
         self._run.saves.disown_skipped()
-        self._delete_incomplete(step)
+        self._delete_incomplete(step, save)
         with ExitStack() as on_failure, reporting_free_space(location):
             if is_new and private.has_own_save(trainer):  # a mark would create the directory
                 on_failure.callback(self._remove_failed_save, location, step)
@@ -440,14 +440,14 @@ class RaftkvCallback(TrainerCallback):
         if not self._epoch_end_due:  # otherwise a planned stop may overwrite this checkpoint, so the one before must stay
             self._rotate()
 
-    def _delete_incomplete(self, step: int) -> None:
+    def _delete_incomplete(self, step: int, save: Any) -> None:
         """If a later one remains, the program's own code could keep it and delete the usable checkpoints. Then the save must fail."""
         saves = self._run.saves
         try:
             saves.delete_incomplete(step, resumed=0 if self._resumed is None else self._resumed.step)
         except OSError as error:
             problem = f"cannot remove a skipped save from {self._folder}. If it remains, move it away yourself"
-            if any(each.step > step for each in saves.skipped) and private.runs_code_at_saves(self._trainer):
+            if any(each.step > step for each in saves.skipped) and private.runs_code_at_saves(self._trainer, save):
                 error.add_note(f"raftkv: step {step} is not saved: {problem}")
                 raise
             log(f"WARNING: {problem}: {error}")

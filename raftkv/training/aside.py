@@ -50,7 +50,8 @@ def clear(save: Path, prefix: Path, rank: int) -> None:
             flatten(save, prefix, rank, or_copy=True)
         else:
             log_line(f"WARNING: the rest of {save} is now in {rest}: {error}")
-            (rest / manifest.NAME).unlink(missing_ok=True)
+            with suppress(OSError):
+                (rest / manifest.NAME).unlink()
 
 
 def flatten(save: Path, prefix: Path, rank: int, *, or_copy: bool = False) -> None:

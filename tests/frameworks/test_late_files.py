@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import sys
 import time
-from functools import partial
+from functools import partial, wraps
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -577,8 +577,30 @@ def test_a_training_saves_on_though_the_manifest_of_a_skipped_save_has_become_un
     assert first_step(job.run()) == 10
 
 
+def test_what_outlasts_the_deletion_of_a_later_save_misleads_no_rotation_by_step(endpoints, tmp_path):
+    def refuse(event, args):
+        if event == "os.remove" and str(args[0]).endswith("optimizer.pt"):
+            raise OSError(errno.EBUSY, "a reader has it open")
+
+    def rotate(*_, **__):
+        for each in sorted(tmp_path.glob("saved/checkpoint-*"))[:-1]:
+            shutil.rmtree(each, ignore_errors=True)
+
+    def beside_a_reader(**options):
+        sys.addaudithook(refuse)
+        transformers.DefaultFlowCallback.on_save = rotate
+        programs.Script(**options).run("transformers")
+
+    job = Job(endpoints, tmp_path, "transformers")
+    job.run(crash=9)
+    lose_final_manifest(tmp_path / "saved/checkpoint-8")
+    job.program = beside_a_reader
+    job.run(notice=6)
+    assert first_step(job.run(notice=7)) == 7
+
+
 @pytest.mark.parametrize("event", ["open", "os.rename"])
-@pytest.mark.parametrize("hook", ["on_save", "_rotate_checkpoints", None])
+@pytest.mark.parametrize("hook", ["on_save", "_rotate_checkpoints", "_save_checkpoint", None])
 def test_if_a_later_save_cannot_be_removed_only_a_program_that_may_rotate_fails(endpoints, tmp_path, event, hook):
     def refuse(happens, args):
         if happens == event and "checkpoint-8" in str(args[0]):
@@ -595,7 +617,10 @@ def test_if_a_later_save_cannot_be_removed_only_a_program_that_may_rotate_fails(
 
     def in_outage(**options):
         del programs.Hooks.on_save
-        if hook:
+        if hook == "_save_checkpoint":
+            save = transformers.Trainer._save_checkpoint
+            transformers.Trainer._save_checkpoint = wraps(save)(lambda *args: (save(*args), rotate()))
+        elif hook:
             setattr(transformers.DefaultFlowCallback if hook == "on_save" else transformers.Trainer, hook, rotate)
         programs.Script(before_optimizer=begin_outage, keep=1, **options).run("transformers")
 

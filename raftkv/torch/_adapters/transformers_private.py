@@ -106,11 +106,12 @@ def has_own_save(trainer: Trainer) -> bool:
     return not all(module.startswith(("transformers.", "trl.")) for module in modules)
 
 
-def runs_code_at_saves(trainer: Trainer) -> bool:
-    """Whether the program has its own saving, rotation, or callback after a save."""
-    modules = [getattr(each.on_save, "__globals__", {}).get("__name__", "") for each in trainer.callback_handler.callbacks]
-    has_callback = not all(module.startswith(("transformers.", "raftkv.")) for module in modules)
-    return has_callback or has_own_save(trainer) or has_own_rotation(trainer)
+def runs_code_at_saves(trainer: Trainer, save: Any) -> bool:
+    """Whether the program has its own saving, rotation, or callback after a save. `save`: the method that raftkv has wrapped."""
+    functions = [save, *(each.on_save for each in trainer.callback_handler.callbacks)]
+    modules = [getattr(each, "__globals__", {}).get("__name__", "") for each in functions]
+    is_plain = all(module.startswith(("transformers.", "trl.", "raftkv.")) for module in modules)
+    return not is_plain or has_own_save(trainer) or has_own_rotation(trainer)
 
 
 def has_own_rotation(trainer: Trainer) -> bool:

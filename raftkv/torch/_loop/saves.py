@@ -289,8 +289,9 @@ class Saves:
             ]
             unchanged = [*filter(self._is_unchanged, incomplete)]
             self.delete(unchanged, f"it is still incomplete, and the training has gone on to save step {step}")
-            for each in without(incomplete, unchanged):
-                if each.step > step:
+            for each in incomplete:
+                if each.step > step and storage.exists(each.location):  # an open file on NFS or FUSE outlasts a deletion
+                    self.skipped = [*without(self.skipped, [each]), each]
                     self._set_aside(each, self._prefix_aside(each), aside.clear)
 
     def beyond(self, limit: int, *, only_present: bool = False) -> list[Manifest]:
