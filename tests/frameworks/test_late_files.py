@@ -577,7 +577,7 @@ def test_a_training_saves_on_though_the_manifest_of_a_skipped_save_has_become_un
     assert first_step(job.run()) == 10
 
 
-def test_what_outlasts_the_deletion_of_a_later_save_misleads_no_rotation_by_step(endpoints, tmp_path):
+def test_a_rotation_by_step_keeps_the_new_checkpoint_if_a_later_save_cannot_be_deleted(endpoints, tmp_path):
     def refuse(event, args):
         if event == "os.remove" and str(args[0]).endswith("optimizer.pt"):
             raise OSError(errno.EBUSY, "a reader has it open")

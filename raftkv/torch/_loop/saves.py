@@ -290,7 +290,7 @@ class Saves:
             unchanged = [*filter(self._is_unchanged, incomplete)]
             self.delete(unchanged, f"it is still incomplete, and the training has gone on to save step {step}")
             for each in incomplete:
-                if each.step > step and storage.exists(each.location):  # an open file on NFS or FUSE outlasts a deletion
+                if each.step > step and storage.exists(each.location):  # NFS and FUSE cannot delete an open file
                     self.skipped = [*without(self.skipped, [each]), each]
                     self._set_aside(each, self._prefix_aside(each), aside.clear)
 
