@@ -152,7 +152,6 @@ class RaftkvCallback(TrainerCallback):
             folder, trained=[trainer], limit=limit, patterns=_PATTERNS, named=bool(named), find_named=find_named
         )
         self._folder = run.training.folder
-        run.saves.list_incomplete_files()
         any_worker(False)  # each worker may look for the last checkpoint, so the failed saves must be gone
         if (
             self._resumed is None
@@ -174,6 +173,8 @@ class RaftkvCallback(TrainerCallback):
         elif run.saves.shares_folder:
             self._folder = run.saves.own_subfolder()
             log(f"the checkpoints of this training go to {self._folder}")
+        run.saves.begin_trainer(self._resumed)
+        any_worker(False)  # the program's hooks may look for the last checkpoint too
         self._data = TrainerData(trainer, run, self._resumed, self._global_batch, keep_batch_size=self.keep_batch_size)
         self._connect()
         return named
@@ -419,7 +420,7 @@ class RaftkvCallback(TrainerCallback):
         if any(each.location == location for each in self._run.saves.skipped):
             log(f"overwriting {location}: the resume has skipped it, and its step is trained again")
         self._run.saves.disown_skipped()
-        self._delete_incomplete(step, save)
+        self._run.saves.delete_incomplete(step, resumed=0 if self._resumed is None else self._resumed.step)
         with ExitStack() as on_failure, reporting_free_space(location):
             if is_new and private.has_own_save(trainer):  # a mark would create the directory
                 on_failure.callback(self._remove_failed_save, location, step)
@@ -439,18 +440,6 @@ class RaftkvCallback(TrainerCallback):
         self._rotation_due = True
         if not self._epoch_end_due:  # otherwise a planned stop may overwrite this checkpoint, so the one before must stay
             self._rotate()
-
-    def _delete_incomplete(self, step: int, save: Any) -> None:
-        """If a later one remains, the program's own code could keep it and delete the usable checkpoints. Then the save must fail."""
-        saves = self._run.saves
-        try:
-            saves.delete_incomplete(step, resumed=0 if self._resumed is None else self._resumed.step)
-        except OSError as error:
-            problem = f"cannot remove a skipped save from {self._folder}. If it remains, move it away yourself"
-            if any(each.step > step for each in saves.skipped) and private.runs_code_at_saves(self._trainer, save):
-                error.add_note(f"raftkv: step {step} is not saved: {problem}")
-                raise
-            log(f"WARNING: {problem}: {error}")
 
     def _remove_failed_save(self, location: str, step: int) -> None:
         """The Trainer writes its state last, so with that file only the program's later work has failed."""

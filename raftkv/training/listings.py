@@ -21,12 +21,18 @@ def own_files(folder: str, job: str, incomplete: Sequence[Manifest]) -> dict[str
     for each in incomplete:
         key = f"{posixpath.relpath(each.location, folder)} {each.serial}"
         with suppress(OSError):
-            found = manifest.summarize(each.location)
+            found = entries(each.location)
             files[each.location] = {name: found[name] for name in names.setdefault(key, sorted(found)) if name in found}
     if names != known:
         with suppress(OSError):  # a full disk must not prevent the deletions that free it
             storage.write_file(path, json.dumps(names).encode()) if names else Path(path).unlink()
     return files
+
+
+def entries(location: str) -> dict[str, str]:
+    """The summaries of a save's files, and empty ones for its subfolders and its links to folders."""
+    folders = (str(each.relative_to(location)) for each in Path(location).rglob("*") if each.is_dir())
+    return manifest.summarize(location) | dict.fromkeys(folders, "")
 
 
 def _read(path: str) -> dict[str, list[str]]:

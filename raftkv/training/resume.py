@@ -15,7 +15,7 @@ If there are candidates and all are damaged, the training does not start.
 A save that is marked as unfinished may only lack an upload:
 
     all of its files are there (`Manifest.completed`)           it is a candidate
-    it is recorded, or has the framework's last file            it is skipped, and stays until a later one is complete
+    it is recorded, or has the framework's last file            it is skipped, and stays while it may be needed
     otherwise                                                   it has failed, and is deleted
 
 Without a usable checkpoint, a marked or scattered save stops the training only if a save is known to have finished.
@@ -221,8 +221,10 @@ def _take_first_intact(choice: Choice, candidates: list[Manifest], lost: list[st
         )
     choice.awaited = described[may_arrive[0]] if may_arrive else ""
     if chosen is not None:
+        incomplete = {each.location for each in choice.skipped if each.unfinished or each.scattered}
         choice.messages += [
-            f"WARNING: skipping the damaged checkpoint {each}. Nothing is deleted" for each in described.values()
+            f"WARNING: skipping the damaged checkpoint {text}{'' if location in incomplete else '. Nothing is deleted'}"
+            for location, text in described.items()
         ]
     elif described:
         first = next(iter(described.values()))

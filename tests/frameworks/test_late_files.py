@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import sys
 import time
-from functools import partial, wraps
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -147,7 +147,7 @@ def test_a_trainer_with_only_a_marked_save_stops_and_keeps_it_also_without_a_rec
     assert (tmp_path / "saved/checkpoint-4/trainer_state.json").exists()
 
 
-def naming(path, **options):
+def name_checkpoint(path):
     attach = programs.raftkv.torch.transformers.attach
 
     def attach_and_name(trainer, **given):
@@ -155,7 +155,121 @@ def naming(path, **options):
         return trainer
 
     programs.raftkv.torch.transformers.attach = attach_and_name
+
+
+def naming(path, **options):
+    name_checkpoint(path)
     programs.Script(**options).run("transformers")
+
+
+def leave_only_a_marked_save(job, last):
+    """Moves checkpoint-4 from beside `last` to where the program names it as `seed`."""
+    (last.parent / "checkpoint-4" / manifest.NAME).unlink()
+    (last.parent / "checkpoint-4").rename(job.folder / "seed")
+    lose_final_manifest(last)
+    job.forget()
+
+
+@pytest.fixture
+def seeded(endpoints, tmp_path):
+    """A job whose folder has only the marked checkpoint-8."""
+    job = Job(endpoints, tmp_path, "transformers")
+    job.run(crash=9)
+    leave_only_a_marked_save(job, tmp_path / "saved/checkpoint-8")
+    job.program = partial(naming, "seed")
+    return job
+
+
+def keep_the_highest_step(*_, **__):
+    for each in sorted(Path("saved").glob("checkpoint-*"), key=lambda each: int(each.name.partition("-")[2]))[:-1]:
+        shutil.rmtree(each, ignore_errors=True)
+
+
+@pytest.mark.parametrize("named", [None, True, "saved/checkpoint-4"])
+@pytest.mark.parametrize("later", ["marked", "scattered"])
+def test_pruning_by_step_between_saves_keeps_the_resumed_checkpoint(endpoints, tmp_path, later, named):
+    job = Job(endpoints, tmp_path, "transformers")
+    job.run(crash=5)
+    job.program = scattering if later == "scattered" else "transformers"
+    job.run(crash=9)
+    if later == "marked":
+        lose_final_manifest(tmp_path / "saved/checkpoint-8")
+    if named:  # as from a launch outside the job
+        (tmp_path / "saved/checkpoint-4" / manifest.NAME).unlink()
+        job.forget()
+    job.program = partial(naming, named)
+    output = job.run(crash=7, before_optimizer=keep_the_highest_step).output
+    assert "checkpoint-8: it is incomplete, and the training resumes after step 4" in output
+    assert "Nothing is deleted" not in output
+    assert first_step(job.run(crash=7)) == 5
+
+
+def test_a_second_call_deletes_the_save_that_has_raised_after_its_last_file(endpoints, tmp_path):
+    def retrying(**options):
+        def fail_at_step_8(trainer, location):
+            if location.endswith("-8"):
+                raise ValueError("the upload has failed")
+            return write_digests(trainer, location)
+
+        def train(trainer):
+            with pytest.raises(ValueError, match="upload"):
+                trainer.train()
+            script.crash, script.before_optimizer = 6, keep_the_highest_step
+            trainer.train()
+
+        adapter, script = programs.raftkv.torch.transformers, programs.Script(**options)
+        attach, write_digests, adapter.write_digests = adapter.attach, adapter.write_digests, fail_at_step_8
+        adapter.attach = lambda trainer, **_: SimpleNamespace(train=partial(train, attach(trainer)))
+        script.run("transformers")
+
+    Job(endpoints, tmp_path, retrying).run(crash=100)
+    assert [each.name for each in tmp_path.glob("saved/checkpoint-*")] == ["checkpoint-4"]
+
+
+def test_no_workers_hook_finds_the_later_save_while_the_first_deletes_it(endpoints, tmp_path):
+    def with_slow_deletion(**options):
+        def load_last(trainer, *args, **given):
+            os.write(2, f"{get_last_checkpoint('saved')} is the last\n".encode())
+            load(trainer, *args, **given)
+
+        remove, load = manifest.remove, transformers.Trainer._load_from_checkpoint
+        manifest.remove = lambda *args: (time.sleep(0.5), remove(*args))
+        transformers.Trainer._load_from_checkpoint = load_last
+        programs.Script(save_every=2, **options).run("transformers")
+
+    job = Job(endpoints, tmp_path, with_slow_deletion)
+    job.run(2, crash=5)
+    lose_final_manifest(tmp_path / "saved/checkpoint-4")
+    assert job.run(2).output.count("saved/checkpoint-2 is the last") == 2
+
+
+def test_a_save_that_a_replaced_world_finishes_before_the_claim_stays(endpoints, tmp_path):
+    def with_late_manifest(**options):
+        begin = Saves.begin
+        Saves.begin = lambda *args: (path.write_text(final), begin(*args))
+        programs.Script(**options).run("transformers")
+
+    job, path = Job(endpoints, tmp_path, "transformers"), tmp_path / "saved/checkpoint-8" / manifest.NAME
+    job.run(crash=9)
+    final = path.read_text()
+    lose_final_manifest(path.parent)
+    job.program = with_late_manifest
+    assert first_step(job.run(crash=6)) == 5
+    assert first_step(job.run(crash=10)) == 9
+
+
+def test_all_that_remains_of_a_training_outlasts_restarts_until_a_save(seeded, tmp_path):
+    files = manifest.summarize(str(tmp_path / "saved/checkpoint-8"))
+    for _ in range(2):
+        assert first_step(seeded.run(crash=7)) == 5
+    assert manifest.summarize(str(tmp_path / "saved/checkpoint-8")) == files
+
+
+def test_a_link_that_the_program_adds_to_a_marked_save_is_not_deleted(seeded, tmp_path):
+    seeded.run(
+        notice=6, before_optimizer=lambda step: step == 5 and Path("saved/checkpoint-8/data").symlink_to(tmp_path / "seed")
+    )
+    assert [each.read_text() for each in tmp_path.glob("saved/.raftkv-*--data.link.*")] == [str(tmp_path / "seed")]
 
 
 @pytest.mark.parametrize("steps", [[4], [4, 8]], ids=["that one", "a later one"])
@@ -342,6 +456,7 @@ def test_naming_the_last_checkpoint_falls_back_while_it_lacks_a_part(endpoints, 
     output = job.run(crash=5, named=named).output
     assert "checkpoint-8: on another disk is missing" in output
     assert "resuming from " + str(tmp_path / "saved/checkpoint-4") in output
+    job.run(crash=9, named=True)
     gather(tmp_path)
     assert "resuming after step 8 " in job.run(crash=9, named=named).output
 
@@ -536,7 +651,7 @@ def test_a_program_starts_anew_beside_a_save_whose_subfolder_it_cannot_empty(end
     ("refused", "rotation"),
     [("added", "callback"), ("added checkpoint-8", "callback"), ("added checkpoint-8", "default")],
 )
-def test_after_a_refused_move_the_rotation_spares_the_new_checkpoint_and_the_added_file(endpoints, tmp_path, refused, rotation):
+def test_after_a_refused_move_the_rotation_spares_the_new_checkpoint_and_the_added_file(seeded, tmp_path, refused, rotation):
     def by_step(pattern):
         return sorted(tmp_path.glob(f"saved/{pattern}/"), key=lambda each: int(each.name.rpartition("-")[2]))
 
@@ -552,11 +667,10 @@ def test_after_a_refused_move_the_rotation_spares_the_new_checkpoint_and_the_add
     def evaluated(**options):
         if rotation == "callback":
             transformers.DefaultFlowCallback.on_save = rotate
+        name_checkpoint("seed")
         refusing_renames(refused.split(), before_optimizer=add, keep=1, **options)
 
-    job, added = Job(endpoints, tmp_path, "transformers"), tmp_path / "saved/checkpoint-8/added"
-    job.run(crash=9)
-    lose_final_manifest(added.parent)
+    job, added = seeded, tmp_path / "saved/checkpoint-8/added"
     job.program = evaluated
     job.run(notice=6)
     assert [each.read_text() for each in tmp_path.rglob("*added*")] == ["result"]
@@ -565,93 +679,50 @@ def test_after_a_refused_move_the_rotation_spares_the_new_checkpoint_and_the_add
     assert by_step("checkpoint-*") == by_step("*")[-1:] == [tmp_path / "saved/checkpoint-12"]
 
 
-def test_a_training_saves_on_though_the_manifest_of_a_skipped_save_has_become_unreadable(endpoints, tmp_path):
+def test_a_training_saves_on_though_the_manifest_of_a_skipped_save_has_become_unreadable(seeded):
     def refuse(event, args):
-        if event == "open" and str(args[0]).endswith(f"checkpoint-6/{manifest.NAME}"):
+        if event == "open" and str(args[0]).endswith(f"checkpoint-8/{manifest.NAME}"):
             raise OSError(errno.EIO, "deleted in the bucket, but still listed")
 
-    job = Job(endpoints, tmp_path, "transformers")
-    job.run(notice=6)
-    lose_final_manifest(tmp_path / "saved/checkpoint-6")
-    job.run(notice=9, before_optimizer=lambda step: step == 5 and sys.addaudithook(refuse))
-    assert first_step(job.run()) == 10
+    seeded.run(notice=9, save_every=3, before_optimizer=lambda step: step == 5 and sys.addaudithook(refuse))
+    assert first_step(seeded.run()) == 10
 
 
-def test_a_rotation_by_step_keeps_the_new_checkpoint_if_a_later_save_cannot_be_deleted(endpoints, tmp_path):
+@pytest.mark.parametrize("fault", [None, "an open file", "a truncated manifest"])
+def test_all_that_remains_of_later_steps_neither_misleads_a_rotation_by_step_nor_keeps_its_space(seeded, tmp_path, fault):
     def refuse(event, args):
         if event == "os.remove" and str(args[0]).endswith("optimizer.pt"):
             raise OSError(errno.EBUSY, "a reader has it open")
 
-    def rotate(*_, **__):
-        for each in sorted(tmp_path.glob("saved/checkpoint-*"))[:-1]:
-            shutil.rmtree(each, ignore_errors=True)
+    def begin_fault(step):
+        if step == 5 and fault == "an open file":
+            sys.addaudithook(refuse)
+        elif step == 5 and fault:
+            os.truncate(tmp_path / "saved/checkpoint-8" / manifest.NAME, 10)
 
-    def beside_a_reader(**options):
-        sys.addaudithook(refuse)
-        transformers.DefaultFlowCallback.on_save = rotate
-        programs.Script(**options).run("transformers")
+    def rotating(**options):
+        transformers.DefaultFlowCallback.on_save = keep_the_highest_step
+        naming("seed", before_optimizer=begin_fault, **options)
 
-    job = Job(endpoints, tmp_path, "transformers")
-    job.run(crash=9)
-    lose_final_manifest(tmp_path / "saved/checkpoint-8")
-    job.program = beside_a_reader
-    job.run(notice=6)
-    assert first_step(job.run(notice=7)) == 7
+    seeded.program = rotating
+    seeded.run(notice=6)
+    assert len([*tmp_path.glob("saved/**/*optimizer*")]) == 1 + (fault == "an open file")
+    assert first_step(seeded.run(notice=7)) == 7
 
 
 @pytest.mark.parametrize("event", ["open", "os.rename"])
-@pytest.mark.parametrize("hook", ["on_save", "_rotate_checkpoints", "_save_checkpoint", None])
-def test_if_a_later_save_cannot_be_removed_only_a_program_that_may_rotate_fails(endpoints, tmp_path, event, hook):
+def test_a_training_saves_though_a_later_save_can_be_neither_read_nor_moved(seeded, tmp_path, event):
     def refuse(happens, args):
-        if happens == event and "checkpoint-8" in str(args[0]):
+        if happens in {event, "os.rename"} and "checkpoint-8" in str(args[0]):
             raise OSError(errno.EIO, "an outage")
-
-    def rotate(*_, **__):
-        for each in sorted(tmp_path.glob("saved/checkpoint-*"))[:-1]:
-            shutil.rmtree(each, ignore_errors=True)
 
     def begin_outage(step):
         if step == 5:
             (tmp_path / "saved/checkpoint-8/added").touch()
             sys.addaudithook(refuse)
 
-    def in_outage(**options):
-        del programs.Hooks.on_save
-        if hook == "_save_checkpoint":
-            save = transformers.Trainer._save_checkpoint
-            transformers.Trainer._save_checkpoint = wraps(save)(lambda *args: (save(*args), rotate()))
-        elif hook:
-            setattr(transformers.DefaultFlowCallback if hook == "on_save" else transformers.Trainer, hook, rotate)
-        programs.Script(before_optimizer=begin_outage, keep=1, **options).run("transformers")
-
-    job = Job(endpoints, tmp_path, "transformers")
-    job.run(crash=9)
-    lose_final_manifest(tmp_path / "saved/checkpoint-8")
-    job.program = in_outage
-    assert "cannot remove a skipped save" in job.run(notice=6, fails=bool(hook)).output
-    job.program = "transformers"
-    assert first_step(job.run(notice=7)) == (5 if hook else 7)
-
-
-def test_all_that_remains_of_later_steps_neither_misleads_a_rotation_by_step_nor_keeps_its_space(endpoints, tmp_path):
-    def rotate(*_, **__):
-        for each in sorted(tmp_path.glob("saved/checkpoint-*"))[:-1]:
-            shutil.rmtree(each)
-
-    def seeded(**options):
-        transformers.DefaultFlowCallback.on_save = rotate
-        naming("seed", **options)
-
-    job = Job(endpoints, tmp_path, "transformers")
-    job.run(crash=9)
-    (tmp_path / "saved/checkpoint-4").rename(tmp_path / "seed")
-    (tmp_path / "seed" / manifest.NAME).unlink()
-    lose_final_manifest(tmp_path / "saved/checkpoint-8")
-    job.forget()
-    job.program = seeded
-    job.run(notice=6)
-    assert [*tmp_path.glob("saved/**/*optimizer*")] == [tmp_path / "saved/checkpoint-6/optimizer.pt"]
-    assert first_step(job.run(notice=7)) == 7
+    assert "cannot remove the skipped save" in seeded.run(notice=6, keep=1, before_optimizer=begin_outage).output
+    assert first_step(seeded.run(notice=7)) == 7
 
 
 def test_a_kill_while_a_save_is_set_aside_file_by_file_leaves_the_rest_marked(endpoints, tmp_path):
@@ -831,7 +902,7 @@ def test_a_marked_save_with_an_added_file_takes_no_place_in_a_programs_own_rotat
 
     def evaluated(**options):
         transformers.Trainer._rotate_checkpoints = rotate
-        programs.Script(before_optimizer=lambda step: step == 5 and result.touch(), keep=1, **options).run("transformers")
+        naming("seed", before_optimizer=lambda step: step == 5 and result.touch(), keep=1, **options)
 
     if has_subfolder:
         Job(endpoints, tmp_path, "transformers").run(crash=5)
@@ -839,10 +910,10 @@ def test_a_marked_save_with_an_added_file_takes_no_place_in_a_programs_own_rotat
     job.run(crash=9)
     (last,) = tmp_path.glob("saved/**/checkpoint-8")
     folder, result = last.parent, last / "result"
-    lose_final_manifest(result.parent)
+    leave_only_a_marked_save(job, last)
     job.program = evaluated
     job.run(notice=6)
-    assert [each.name for each in folder.glob("checkpoint-*")] == ["checkpoint-6"]
+    assert [*tmp_path.glob("saved/**/checkpoint-[68]")] == [tmp_path / "saved/checkpoint-6"]
     assert [*tmp_path.glob("saved/.raftkv-step-8-*--result.0.skipped")]
 
 
@@ -861,8 +932,9 @@ def test_a_skipped_save_stays_if_its_manifest_arrives_before_an_earlier_step_is_
     job.run(crash=9)
     path = tmp_path / "saved/checkpoint-8" / manifest.NAME
     final = path.read_text()
-    lose_final_manifest(path.parent)
-    assert "resuming after step 4 " in job.run(notice=5, before_optimizer=lambda _: path.write_text(final)).output
+    leave_only_a_marked_save(job, path.parent)
+    job.program = partial(naming, "seed")
+    assert first_step(job.run(notice=5, before_optimizer=lambda _: path.write_text(final))) == 5
     assert path.exists()
 
 

@@ -106,14 +106,6 @@ def has_own_save(trainer: Trainer) -> bool:
     return not all(module.startswith(("transformers.", "trl.")) for module in modules)
 
 
-def runs_code_at_saves(trainer: Trainer, save: Any) -> bool:
-    """Whether the program has its own saving, rotation, or callback after a save. `save`: the method that raftkv has wrapped."""
-    functions = [save, *(each.on_save for each in trainer.callback_handler.callbacks)]
-    modules = [getattr(each, "__globals__", {}).get("__name__", "") for each in functions]
-    is_plain = all(module.startswith(("transformers.", "trl.", "raftkv.")) for module in modules)
-    return not is_plain or has_own_save(trainer) or has_own_rotation(trainer)
-
-
 def has_own_rotation(trainer: Trainer) -> bool:
     """Whether the program has replaced a function that chooses the checkpoints to delete, for example to keep milestones."""
     functions = [getattr(trainer, name, None) for name in ("_rotate_checkpoints", "_sorted_checkpoints")]

@@ -1,7 +1,8 @@
 """The checkpoints that a training has, and its right to change their folder.
 
 A checkpoint is *complete* once the worker that writes its manifest has seen all files that a load needs. The latest complete one is
-never deleted, and a save that the resume has skipped stays until one of its step or a later step is complete.
+never deleted, and a save that the resume has skipped stays until one of its step or a later step is complete. The Trainer's
+incomplete saves go as soon as they could displace a usable checkpoint, because its programs often prune by step.
 
 If saves outran their uploads, a rotation would delete each before it is complete. So one incomplete save at a time is *awaited*: it
 stays until it is complete or overdue.
@@ -50,6 +51,8 @@ class Saves:
         """As in `Choice`."""
         self.skipped: list[Manifest] = []
         """As in `Choice`, until they are superseded."""
+        self._spared: list[Manifest] = []
+        """On the writer: saves that the resume has refused, but that have the framework's last file."""
         self._own_files: dict[str, dict[str, str]] = {}
         self._complete_serial = 0
         """No checkpoint with a higher one was seen complete."""
@@ -85,7 +88,8 @@ class Saves:
         self.abandoned = choice.abandoned
         self.skipped = choice.skipped
         if self.writes:  # before any write, because they may have filled the disk
-            self.delete([each for each in choice.refused if not self._has_finished_since(each)], "its save has failed")
+            self._spared = [*filter(self._has_finished_since, choice.refused)]
+            self.delete(without(choice.refused, self._spared), "its save has failed")
             self._delete_superseded()
             self._remove_marks(choice.completed)
         if self.checkpoints:
@@ -207,15 +211,24 @@ class Saves:
         self.skipped = without(self.skipped, old)
         self.delete([*filter(_is_debris, old)], f"it never became usable, and step {complete.step} is complete")
 
-    def list_incomplete_files(self) -> None:
-        """Comes before the program's callbacks run, to notice what they add to a marked or scattered save."""
-        if self.writes:
-            incomplete = [each for each in self.skipped if each.unfinished or each.scattered]
-            self._own_files = listings.own_files(self.training.folder, self.training.job, incomplete)
+    def begin_trainer(self, resumed: Manifest | None) -> None:
+        """Deletes the incomplete saves after the checkpoint that the Trainer is about to load.
+
+        If the folder has no such checkpoint, they may be all that remains of the training, and stay until `delete_incomplete`.
+        Their files are then listed, to notice what the program adds.
+        """
+        if not self.writes:
+            return
+        self.skipped = self.skipped + [each for each in self._spared if not each.is_copy]
+        if resumed is not None and (self.checkpoints or _is_trainers_in(self.training.folder, resumed)):
+            later = [each for each in self.skipped if each.step > resumed.step and _is_incomplete(each, resumed.step)]
+            self.delete(later, f"it is incomplete, and the training resumes after step {resumed.step}")
+        incomplete = [each for each in self.skipped if each.unfinished or each.scattered]
+        self._own_files = listings.own_files(self.training.folder, self.training.job, incomplete)
 
     def _is_unchanged(self, skipped: Manifest) -> bool:
         with suppress(OSError):
-            return self._own_files.get(skipped.location) == manifest.summarize(skipped.location)
+            return self._own_files.get(skipped.location) == listings.entries(skipped.location)
         return False
 
     def has_only_parts(self, location: str) -> bool:
@@ -273,26 +286,21 @@ class Saves:
 
         It stays if it is all that remains of earlier steps, or if the training has `resumed` after its step: it may be the best.
         One with added files stays too, but is set aside if a rotation by step would take it for the latest.
-        After an OSError, such a save may remain.
         """
         if not self.writes:
             return
-        others = [each for each in self.skipped if each.step != step and not (each.survivor or each.is_copy)]
+        others = [each for each in self.skipped if each.step != step and each.step > resumed]
         others = [each for each in others if self.checkpoints or not each.follows_save or each.step > step]
-        others = [each for each in others if each.step > resumed and not each.is_programs]
-        with suppress(ValueError):  # a manifest is just arriving
-            current = self._on_disk(others)  # files may have arrived since the resume
-            incomplete = [
-                each
-                for each in current
-                if each.unfinished or (each.scattered and each.step > step and each.lack(each.late_files))
-            ]
-            unchanged = [*filter(self._is_unchanged, incomplete)]
-            self.delete(unchanged, f"it is still incomplete, and the training has gone on to save step {step}")
-            for each in incomplete:
+        incomplete = [each for each in others if _is_incomplete(each, step)]
+        unchanged = [*filter(self._is_unchanged, incomplete)]
+        self.delete(unchanged, f"it is still incomplete, and the training has gone on to save step {step}")
+        for each in incomplete:
+            try:
                 if each.step > step and storage.exists(each.location):  # NFS and FUSE cannot delete an open file
                     self.skipped = [*without(self.skipped, [each]), each]
                     self._set_aside(each, self._prefix_aside(each), aside.clear)
+            except OSError as error:
+                log_line(f"WARNING: cannot remove the skipped save {each.location}. If it remains, move it away: {error}")
 
     def beyond(self, limit: int, *, only_present: bool = False) -> list[Manifest]:
         """The checkpoints that a limit on their number deletes. `only_present`: for the writer, if the program may delete some."""
@@ -440,6 +448,23 @@ class Saves:
         """A folder in which this training neither overwrites nor rotates the checkpoints of others."""
         name = re.sub(r"[^\w.-]", "_", f"job-{self.training.job}-{self.training.name}")
         return posixpath.join(self.training.folder, name)
+
+
+def _is_trainers_in(folder: str, saved: Manifest) -> bool:
+    return Path(saved.location).resolve() == Path(folder, f"checkpoint-{saved.step}").resolve()
+
+
+def _is_incomplete(skipped: Manifest, step: int) -> bool:
+    """Whether a save of the Trainer is still marked, or is after that step and still lacks the files from other paths."""
+    if skipped.survivor or skipped.is_copy or skipped.is_programs:
+        return False
+    try:
+        saved = manifest.read(skipped.location)
+        if saved is None or saved.job != skipped.job:
+            return False
+        return saved.unfinished or (saved.scattered and saved.step > step and bool(saved.lack(saved.late_files)))
+    except (OSError, ValueError):
+        return skipped.unfinished
 
 
 def _is_debris(skipped: Manifest) -> bool:
