@@ -26,6 +26,7 @@ from raftkv.torch._adapters.lightning_data import TrainingData, batch_settings, 
 from raftkv.torch._adapters.lightning_epoch_end import ResumedEpochEnd
 from raftkv.torch._adapters.lightning_saves import STOP_PREFIX, CheckpointHooks, LightningSurvivor, Recorder
 from raftkv.torch._adapters.lightning_state import FrozenLayers, TrainerState
+from raftkv.torch._loop.agreement import from_first_worker
 from raftkv.torch._loop.generators import States, get_states, set_states
 from raftkv.torch._loop.named_checkpoint import is_outdated
 from raftkv.torch._loop.patching import is_older, replaced, unattached
@@ -537,12 +538,16 @@ class RaftkvCallback(Callback):
 
 
 def _training_folder(trainer: Trainer, folders: list[str]) -> str:
-    """The folder of the first ModelCheckpoint. With a logger and no `dirpath`, each start has another: FOLDER/VERSION/checkpoints."""
+    """The folder of the first ModelCheckpoint. With a logger and no `dirpath`, each start has another: FOLDER/VERSION/checkpoints.
+
+    A collective call: `dirpath` has the first worker's version, and another node's logger may count other ones.
+    """
+    own = [str(trainer.loggers[0].version)] if folders and trainer.loggers else []
+    versions = from_first_worker(lambda: own)
     if not folders:
         return str(trainer.default_root_dir)
     folder = absolute(folders[0])
-    if trainer.loggers:
-        version = trainer.loggers[0].version
+    for version in versions:
         for name in (version, f"version_{version}"):
             folder = folder.removesuffix(f"/{name}/checkpoints")
     return folder
