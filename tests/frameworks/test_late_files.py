@@ -204,26 +204,72 @@ def test_pruning_by_step_between_saves_keeps_the_resumed_checkpoint(endpoints, t
     assert first_step(job.run(crash=7)) == 5
 
 
-def test_a_second_call_deletes_the_save_that_has_raised_after_its_last_file(endpoints, tmp_path):
+@pytest.mark.parametrize("later", ["marked", "scattered"])
+def test_a_second_call_deletes_the_later_save_of_the_first(endpoints, tmp_path, later):
     def retrying(**options):
-        def fail_at_step_8(trainer, location):
-            if location.endswith("-8"):
-                raise ValueError("the upload has failed")
-            return write_digests(trainer, location)
+        def gather(_trainer, location):
+            if location.endswith("-8") and later == "marked":
+                raise FloatingPointError
+            return Parts(["on another disk"], are_scattered=True) if location.endswith("-8") else Parts([], are_scattered=False)
 
         def train(trainer):
-            with pytest.raises(ValueError, match="upload"):
+            with pytest.raises(FloatingPointError):
                 trainer.train()
             script.crash, script.before_optimizer = 6, keep_the_highest_step
             trainer.train()
 
         adapter, script = programs.raftkv.torch.transformers, programs.Script(**options)
-        attach, write_digests, adapter.write_digests = adapter.attach, adapter.write_digests, fail_at_step_8
+        attach, adapter.gather_shards = adapter.attach, gather
         adapter.attach = lambda trainer, **_: SimpleNamespace(train=partial(train, attach(trainer)))
         script.run("transformers")
 
-    Job(endpoints, tmp_path, retrying).run(crash=100)
+    Job(endpoints, tmp_path, retrying).run(error=9, fails=True)
     assert [each.name for each in tmp_path.glob("saved/checkpoint-*")] == ["checkpoint-4"]
+
+
+def test_a_later_save_that_cannot_be_deleted_at_the_resume_is_set_aside(endpoints, tmp_path):
+    def refuse(event, args):
+        if event == "os.remove" and str(args[0]).endswith("optimizer.pt"):
+            raise OSError(errno.EBUSY, "a reader has it open")
+
+    def beside_a_reader(**options):
+        sys.addaudithook(refuse)
+        transformers.DefaultFlowCallback.on_save = keep_the_highest_step
+        programs.Script(**options).run("transformers")
+
+    job = Job(endpoints, tmp_path, "transformers")
+    job.run(crash=9)
+    lose_final_manifest(tmp_path / "saved/checkpoint-8")
+    job.program = beside_a_reader
+    job.run(notice=6)
+    assert first_step(job.run(notice=7)) == 7
+
+
+def test_a_later_save_stays_if_the_named_checkpoint_fails_to_load(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, "transformers")
+    job.run(crash=9)
+    for name in (manifest.NAME, "model.safetensors"):  # a kill in the rotation
+        (tmp_path / "saved/checkpoint-4" / name).unlink()
+    lose_final_manifest(tmp_path / "saved/checkpoint-8")
+    job.forget()
+    job.program = partial(naming, True)
+    job.run(fails=True)
+    assert (tmp_path / "saved/checkpoint-8/model.safetensors").exists()
+
+
+def test_a_read_error_does_not_leave_a_later_scattered_save_to_a_rotation_by_step(seeded, tmp_path):
+    def refuse(event, args):
+        if event == "open" and str(args[0]).endswith(f"checkpoint-8/{manifest.NAME}"):
+            raise OSError(errno.EIO, "an outage")
+
+    def rotating(**options):
+        transformers.DefaultFlowCallback.on_save = keep_the_highest_step
+        naming("seed", before_optimizer=lambda step: step == 5 and sys.addaudithook(refuse), **options)
+
+    edit(tmp_path / "saved/checkpoint-8", unfinished=False, scattered=True, late_files=["on another disk"])
+    seeded.program = rotating
+    seeded.run(notice=6)
+    assert [each.name for each in tmp_path.glob("saved/checkpoint-*")] == ["checkpoint-6"]
 
 
 def test_no_workers_hook_finds_the_later_save_while_the_first_deletes_it(endpoints, tmp_path):
@@ -1074,6 +1120,19 @@ def test_a_rotation_spares_one_save_for_its_upload_or_warns(endpoints, tmp_path,
     world = Job(endpoints, tmp_path, with_slow_uploads).run(2, variables={"RAFTKV_STORAGE_TIMEOUT": timeout})
     assert steps_in(tmp_path / "node-0/saved") == steps_in(tmp_path / "node-1/saved") == kept
     assert ("rotated before rank 0 has seen" in world.output) == (timeout == "0")
+
+
+def test_lightning_waits_on_a_node_that_sees_no_earlier_version_of_the_logger_yet(endpoints, tmp_path):
+    def with_own_view(**options):
+        on_own_disk()
+        upload = partial(shutil.copytree, tmp_path / "node-0/saved", "saved", dirs_exist_ok=True)
+        this_program().storage_wait = Wait(sleep=lambda _: upload())
+        programs.Script(folders=("/proc/self/cwd/saved",), save_every=2, **options).run("lightning")
+
+    job = Job(endpoints, tmp_path, with_own_view)
+    job.run(2, crash=3)
+    shutil.rmtree(tmp_path / "node-1/saved", ignore_errors=True)
+    assert "resuming after step 2 " in job.run(2, variables={"RAFTKV_STORAGE_TIMEOUT": "5s"}).output
 
 
 def test_trainers_on_node_local_disks_resume_without_a_wait(endpoints, tmp_path):

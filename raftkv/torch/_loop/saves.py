@@ -211,20 +211,33 @@ class Saves:
         self.skipped = without(self.skipped, old)
         self.delete([*filter(_is_debris, old)], f"it never became usable, and step {complete.step} is complete")
 
-    def begin_trainer(self, resumed: Manifest | None) -> None:
-        """Deletes the incomplete saves after the checkpoint that the Trainer is about to load.
+    def begin_trainer(self) -> None:
+        """Comes before the Trainer loads. Deletes the incomplete saves after the job's latest checkpoint.
 
-        If the folder has no such checkpoint, they may be all that remains of the training, and stay until `delete_incomplete`.
-        Their files are then listed, to notice what the program adds.
+        Without one, they may be all that remains of the training. Their files are then listed, to notice what the program adds.
         """
         if not self.writes:
             return
         self.skipped = self.skipped + [each for each in self._spared if not each.is_copy]
-        if resumed is not None and (self.checkpoints or _is_trainers_in(self.training.folder, resumed)):
-            later = [each for each in self.skipped if each.step > resumed.step and _is_incomplete(each, resumed.step)]
-            self.delete(later, f"it is incomplete, and the training resumes after step {resumed.step}")
+        if self.checkpoints:
+            self._delete_after(self.checkpoints[0].step)
         incomplete = [each for each in self.skipped if each.unfinished or each.scattered]
         self._own_files = listings.own_files(self.training.folder, self.training.job, incomplete)
+
+    def trainer_has_loaded(self, resumed: Manifest | None) -> None:
+        """As `begin_trainer`, for a checkpoint in the folder that the program names: only its load shows that it is usable.
+
+        A collective call.
+        """
+        any_worker(False)  # waits until all have loaded
+        if self.writes and resumed is not None and not self.checkpoints and _is_trainers_in(self.training.folder, resumed):
+            self._delete_after(resumed.step)
+        any_worker(False)  # the program's callbacks may look for the last checkpoint
+
+    def _delete_after(self, step: int) -> None:
+        later = [each for each in self.skipped if each.step > step and _is_incomplete(each, step)]
+        self.delete(later, f"it is incomplete, and the training resumes after step {step}")
+        self._set_aside_remaining(later)
 
     def _is_unchanged(self, skipped: Manifest) -> bool:
         with suppress(OSError):
@@ -294,9 +307,12 @@ class Saves:
         incomplete = [each for each in others if _is_incomplete(each, step)]
         unchanged = [*filter(self._is_unchanged, incomplete)]
         self.delete(unchanged, f"it is still incomplete, and the training has gone on to save step {step}")
-        for each in incomplete:
+        self._set_aside_remaining([each for each in incomplete if each.step > step])
+
+    def _set_aside_remaining(self, later: Sequence[Manifest]) -> None:
+        for each in later:
             try:
-                if each.step > step and storage.exists(each.location):  # NFS and FUSE cannot delete an open file
+                if storage.exists(each.location):  # NFS and FUSE cannot delete an open file
                     self.skipped = [*without(self.skipped, [each]), each]
                     self._set_aside(each, self._prefix_aside(each), aside.clear)
             except OSError as error:
@@ -464,7 +480,7 @@ def _is_incomplete(skipped: Manifest, step: int) -> bool:
             return False
         return saved.unfinished or (saved.scattered and saved.step > step and bool(saved.lack(saved.late_files)))
     except (OSError, ValueError):
-        return skipped.unfinished
+        return skipped.unfinished or (skipped.scattered and skipped.step > step)
 
 
 def _is_debris(skipped: Manifest) -> bool:

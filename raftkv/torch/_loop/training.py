@@ -187,11 +187,12 @@ class TrainingRun:
         self.launch = last.launch
         failed = from_first_worker(self.saves.unfinished)  # the last call has waited for its background
 
-        def remaining() -> list[Manifest]:
+        def usable_and_skipped() -> tuple[list[Manifest], list[Manifest]]:
             existing = [each for each in without(last.saves.checkpoints, failed) if storage.exists(each.location)]
-            return [each for each in existing if not (each.scattered and each.lack(each.late_files))]
+            lacking = [each for each in existing if each.scattered and each.lack(each.late_files)]
+            return without(existing, lacking), last.saves.skipped + [each for each in lacking if not each.is_programs]
 
-        usable, skipped = from_first_worker(lambda: (remaining(), last.saves.skipped))
+        usable, skipped = from_first_worker(usable_and_skipped)
         choice = Choice(
             usable,
             last.saves.serial,
