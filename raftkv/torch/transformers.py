@@ -173,7 +173,7 @@ class RaftkvCallback(TrainerCallback):
         elif run.saves.shares_folder:
             self._folder = run.saves.own_subfolder()
             log(f"the checkpoints of this training go to {self._folder}")
-        run.saves.begin_trainer()
+        run.saves.begin_trainer(self._resumed)
         any_worker(False)  # the program's hooks may look for the last checkpoint too
         self._data = TrainerData(trainer, run, self._resumed, self._global_batch, keep_batch_size=self.keep_batch_size)
         self._connect()
@@ -240,7 +240,6 @@ class RaftkvCallback(TrainerCallback):
     def _begin_callbacks(self, begin: Any, *args: Any, **options: Any) -> Any:
         """A resume notes the hyperparameters before the program's callbacks change them, so a first start must too."""
         self._run.note_launch(parts_of([self._trainer.optimizer], Optimizer))
-        self._run.saves.trainer_has_loaded(self._resumed)
         return begin(*args, **options)
 
     def on_train_begin(self, _args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:

@@ -245,7 +245,7 @@ def test_a_later_save_that_cannot_be_deleted_at_the_resume_is_set_aside(endpoint
     assert first_step(job.run(notice=7)) == 7
 
 
-def test_a_later_save_stays_if_the_named_checkpoint_fails_to_load(endpoints, tmp_path):
+def test_a_later_save_stays_if_a_rotation_has_deleted_a_part_of_the_named_checkpoint(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, "transformers")
     job.run(crash=9)
     for name in (manifest.NAME, "model.safetensors"):  # a kill in the rotation
@@ -272,7 +272,8 @@ def test_a_read_error_does_not_leave_a_later_scattered_save_to_a_rotation_by_ste
     assert [each.name for each in tmp_path.glob("saved/checkpoint-*")] == ["checkpoint-6"]
 
 
-def test_no_workers_hook_finds_the_later_save_while_the_first_deletes_it(endpoints, tmp_path):
+@pytest.mark.parametrize("named", [None, "saved/checkpoint-2"])
+def test_no_workers_hook_finds_the_later_save_while_the_first_deletes_it(endpoints, tmp_path, named):
     def with_slow_deletion(**options):
         def load_last(trainer, *args, **given):
             os.write(2, f"{get_last_checkpoint('saved')} is the last\n".encode())
@@ -281,11 +282,17 @@ def test_no_workers_hook_finds_the_later_save_while_the_first_deletes_it(endpoin
         remove, load = manifest.remove, transformers.Trainer._load_from_checkpoint
         manifest.remove = lambda *args: (time.sleep(0.5), remove(*args))
         transformers.Trainer._load_from_checkpoint = load_last
-        programs.Script(save_every=2, **options).run("transformers")
+        naming(named, **options)
 
-    job = Job(endpoints, tmp_path, with_slow_deletion)
+    job = Job(endpoints, tmp_path, "transformers", save_every=2)
     job.run(2, crash=5)
     lose_final_manifest(tmp_path / "saved/checkpoint-4")
+    if named:  # as from a launch outside the job
+        for name in (manifest.NAME, "raftkv-digests.json"):
+            (tmp_path / named / name).unlink()
+        edit(tmp_path / "saved/checkpoint-4", follows_save=False)
+        job.forget()
+    job.program = with_slow_deletion
     assert job.run(2).output.count("saved/checkpoint-2 is the last") == 2
 
 

@@ -211,33 +211,22 @@ class Saves:
         self.skipped = without(self.skipped, old)
         self.delete([*filter(_is_debris, old)], f"it never became usable, and step {complete.step} is complete")
 
-    def begin_trainer(self) -> None:
-        """Comes before the Trainer loads. Deletes the incomplete saves after the job's latest checkpoint.
+    def begin_trainer(self, resumed: Manifest | None) -> None:
+        """Deletes the incomplete saves after the checkpoint that the Trainer is about to load.
 
-        Without one, they may be all that remains of the training. Their files are then listed, to notice what the program adds.
+        Those that may be all that remains of the training stay until `delete_incomplete`. Their files are listed, to notice what
+        the program adds.
         """
         if not self.writes:
             return
         self.skipped = self.skipped + [each for each in self._spared if not each.is_copy]
-        if self.checkpoints:
-            self._delete_after(self.checkpoints[0].step)
+        if resumed is not None:
+            later = [each for each in self.skipped if each.step > resumed.step and _is_incomplete(each, resumed.step)]
+            later = [each for each in later if self.checkpoints or _stands_in_for(each, resumed, self.training.folder)]
+            self.delete(later, f"it is incomplete, and the training resumes after step {resumed.step}")
+            self._set_aside_remaining(later)
         incomplete = [each for each in self.skipped if each.unfinished or each.scattered]
         self._own_files = listings.own_files(self.training.folder, self.training.job, incomplete)
-
-    def trainer_has_loaded(self, resumed: Manifest | None) -> None:
-        """As `begin_trainer`, for a checkpoint in the folder that the program names: only its load shows that it is usable.
-
-        A collective call.
-        """
-        any_worker(False)  # waits until all have loaded
-        if self.writes and resumed is not None and not self.checkpoints and _is_trainers_in(self.training.folder, resumed):
-            self._delete_after(resumed.step)
-        any_worker(False)  # the program's callbacks may look for the last checkpoint
-
-    def _delete_after(self, step: int) -> None:
-        later = [each for each in self.skipped if each.step > step and _is_incomplete(each, step)]
-        self.delete(later, f"it is incomplete, and the training resumes after step {step}")
-        self._set_aside_remaining(later)
 
     def _is_unchanged(self, skipped: Manifest) -> bool:
         with suppress(OSError):
@@ -466,8 +455,13 @@ class Saves:
         return posixpath.join(self.training.folder, name)
 
 
-def _is_trainers_in(folder: str, saved: Manifest) -> bool:
-    return Path(saved.location).resolve() == Path(folder, f"checkpoint-{saved.step}").resolve()
+def _stands_in_for(later: Manifest, named: Manifest, folder: str) -> bool:
+    """Whether a checkpoint that the program names is the Trainer's in that folder, and not the rest of an interrupted rotation."""
+    with suppress(OSError):
+        if Path(named.location).resolve() == Path(folder, f"checkpoint-{named.step}").resolve():
+            needed = manifest.summarize(later.location).keys() if later.follows_save else []
+            return all(Path(named.location, name).exists() for name in needed)
+    return False
 
 
 def _is_incomplete(skipped: Manifest, step: int) -> bool:
