@@ -245,12 +245,15 @@ def test_a_later_save_that_cannot_be_deleted_at_the_resume_is_set_aside(endpoint
     assert first_step(job.run(notice=7)) == 7
 
 
-def test_a_later_save_stays_if_a_rotation_has_deleted_a_part_of_the_named_checkpoint(endpoints, tmp_path):
+@pytest.mark.parametrize("follows_save", [True, False], ids=["its own", "from a launch outside the job"])
+@pytest.mark.parametrize("damage", [Path.unlink, lambda path: os.truncate(path, 100)], ids=["missing", "truncated"])
+def test_a_later_save_stays_if_the_named_checkpoint_lacks_its_weights(endpoints, tmp_path, damage, follows_save):
     job = Job(endpoints, tmp_path, "transformers")
     job.run(crash=9)
-    for name in (manifest.NAME, "model.safetensors"):  # a kill in the rotation
-        (tmp_path / "saved/checkpoint-4" / name).unlink()
+    (tmp_path / "saved/checkpoint-4" / manifest.NAME).unlink()
+    damage(tmp_path / "saved/checkpoint-4/model.safetensors")
     lose_final_manifest(tmp_path / "saved/checkpoint-8")
+    edit(tmp_path / "saved/checkpoint-8", follows_save=follows_save)
     job.forget()
     job.program = partial(naming, True)
     job.run(fails=True)
@@ -290,7 +293,6 @@ def test_no_workers_hook_finds_the_later_save_while_the_first_deletes_it(endpoin
     if named:  # as from a launch outside the job
         for name in (manifest.NAME, "raftkv-digests.json"):
             (tmp_path / named / name).unlink()
-        edit(tmp_path / "saved/checkpoint-4", follows_save=False)
         job.forget()
     job.program = with_slow_deletion
     assert job.run(2).output.count("saved/checkpoint-2 is the last") == 2

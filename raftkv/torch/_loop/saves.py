@@ -25,7 +25,7 @@ from raftkv.torch._loop.agreement import any_worker, from_all_workers, from_firs
 from raftkv.torch._loop.program import Program, log_once
 from raftkv.torch._loop.records import ANNOUNCE_WAIT_S
 from raftkv.training import aside, listings, manifest, rotated, storage
-from raftkv.training.late_files import STORAGE_TIMEOUT, TRAINER_STATE
+from raftkv.training.late_files import LOADED_BY_ALL, STORAGE_TIMEOUT, TRAINER_STATE
 from raftkv.training.manifest import ACCEPTED, OFFERED, START, Manifest, Progress
 from raftkv.training.resume import Choice, Training, manifests_in, without
 
@@ -456,12 +456,17 @@ class Saves:
 
 
 def _stands_in_for(later: Manifest, named: Manifest, folder: str) -> bool:
-    """Whether a checkpoint that the program names is the Trainer's in that folder, and not the rest of an interrupted rotation."""
+    """Whether a checkpoint that the program names is the Trainer's in that folder, and has its weights: a kill can end a rotation."""
     with suppress(OSError):
         if Path(named.location).resolve() == Path(folder, f"checkpoint-{named.step}").resolve():
-            needed = manifest.summarize(later.location).keys() if later.follows_save else []
-            return all(Path(named.location, name).exists() for name in needed)
+            own, needed = _weights(named), _weights(later)
+            return not named.lack(own if own and own.isdisjoint(needed) else needed)  # it may have another format
     return False
+
+
+def _weights(saved: Manifest) -> set[str]:
+    files = (each for each in Path(saved.location).iterdir() if each.suffix in {".safetensors", ".bin"})
+    return {each.name for each in files if LOADED_BY_ALL.fullmatch(each.name)}
 
 
 def _is_incomplete(skipped: Manifest, step: int) -> bool:
