@@ -247,7 +247,7 @@ def test_a_later_save_that_cannot_be_deleted_at_the_resume_is_set_aside(endpoint
 
 @pytest.mark.parametrize("follows_save", [True, False], ids=["its own", "from a launch outside the job"])
 @pytest.mark.parametrize("damage", [Path.unlink, lambda path: os.truncate(path, 100)], ids=["missing", "truncated"])
-def test_a_later_save_stays_if_the_named_checkpoint_lacks_its_weights(endpoints, tmp_path, damage, follows_save):
+def test_a_later_save_is_set_aside_if_the_named_checkpoint_lacks_its_weights(endpoints, tmp_path, damage, follows_save):
     job = Job(endpoints, tmp_path, "transformers")
     job.run(crash=9)
     (tmp_path / "saved/checkpoint-4" / manifest.NAME).unlink()
@@ -255,9 +255,21 @@ def test_a_later_save_stays_if_the_named_checkpoint_lacks_its_weights(endpoints,
     lose_final_manifest(tmp_path / "saved/checkpoint-8")
     edit(tmp_path / "saved/checkpoint-8", follows_save=follows_save)
     job.forget()
-    job.program = partial(naming, True)
+    job.program, files = partial(naming, True), manifest.summarize(str(tmp_path / "saved/checkpoint-8"))
     job.run(fails=True)
-    assert (tmp_path / "saved/checkpoint-8/model.safetensors").exists()
+    assert [manifest.summarize(str(each)) for each in restored(tmp_path)] == [files]
+
+
+def test_a_named_checkpoint_that_loads_without_the_later_saves_export_becomes_the_last(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, "transformers")
+    job.run(crash=9)
+    (tmp_path / "saved/checkpoint-4" / manifest.NAME).unlink()
+    (tmp_path / "saved/checkpoint-8/pytorch_model.bin").write_text("export")
+    lose_final_manifest(tmp_path / "saved/checkpoint-8")
+    job.forget()
+    job.program = partial(naming, True)
+    assert first_step(job.run(crash=6)) == 5
+    assert get_last_checkpoint(tmp_path / "saved") == str(tmp_path / "saved/checkpoint-4")
 
 
 def test_a_read_error_does_not_leave_a_later_scattered_save_to_a_rotation_by_step(seeded, tmp_path):

@@ -214,16 +214,16 @@ class Saves:
     def begin_trainer(self, resumed: Manifest | None) -> None:
         """Deletes the incomplete saves after the checkpoint that the Trainer is about to load.
 
-        Those that may be all that remains of the training stay until `delete_incomplete`. Their files are listed, to notice what
-        the program adds.
+        If that is a named one whose weights are in doubt, they are set aside. If it is a named one elsewhere, or there is none, they
+        stay until `delete_incomplete`, and their files are listed to notice what the program adds.
         """
         if not self.writes:
             return
         self.skipped = self.skipped + [each for each in self._spared if not each.is_copy]
-        if resumed is not None:
+        if resumed is not None and (self.checkpoints or _is_trainers_in(self.training.folder, resumed)):
             later = [each for each in self.skipped if each.step > resumed.step and _is_incomplete(each, resumed.step)]
-            later = [each for each in later if self.checkpoints or _stands_in_for(each, resumed, self.training.folder)]
-            self.delete(later, f"it is incomplete, and the training resumes after step {resumed.step}")
+            unneeded = [each for each in later if self.checkpoints or _has_weights(resumed, like=each)]
+            self.delete(unneeded, f"it is incomplete, and the training resumes after step {resumed.step}")
             self._set_aside_remaining(later)
         incomplete = [each for each in self.skipped if each.unfinished or each.scattered]
         self._own_files = listings.own_files(self.training.folder, self.training.job, incomplete)
@@ -455,12 +455,15 @@ class Saves:
         return posixpath.join(self.training.folder, name)
 
 
-def _stands_in_for(later: Manifest, named: Manifest, folder: str) -> bool:
-    """Whether a checkpoint that the program names is the Trainer's in that folder, and has its weights: a kill can end a rotation."""
+def _is_trainers_in(folder: str, saved: Manifest) -> bool:
+    return Path(saved.location).resolve() == Path(folder, f"checkpoint-{saved.step}").resolve()
+
+
+def _has_weights(named: Manifest, *, like: Manifest) -> bool:
+    """A kill may have interrupted its rotation. Another save shows which files to expect, unless their formats differ."""
     with suppress(OSError):
-        if Path(named.location).resolve() == Path(folder, f"checkpoint-{named.step}").resolve():
-            own, needed = _weights(named), _weights(later)
-            return not named.lack(own if own and own.isdisjoint(needed) else needed)  # it may have another format
+        own, expected = _weights(named), _weights(like)
+        return not named.lack(own if own and own.isdisjoint(expected) else expected)
     return False
 
 
