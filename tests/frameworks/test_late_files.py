@@ -245,31 +245,34 @@ def test_a_later_save_that_cannot_be_deleted_at_the_resume_is_set_aside(endpoint
     assert first_step(job.run(notice=7)) == 7
 
 
-@pytest.mark.parametrize("follows_save", [True, False], ids=["its own", "from a launch outside the job"])
-@pytest.mark.parametrize("damage", [Path.unlink, lambda path: os.truncate(path, 100)], ids=["missing", "truncated"])
-def test_a_later_save_is_set_aside_if_the_named_checkpoint_lacks_its_weights(endpoints, tmp_path, damage, follows_save):
-    job = Job(endpoints, tmp_path, "transformers")
+@pytest.mark.parametrize(
+    ("weights", "stays"),
+    [
+        (None, True),
+        ("truncated", True),
+        ("model-00002-of-00002.safetensors", True),
+        ("model-00001-of-00001.safetensors", False),
+        ("pytorch_model.bin", False),
+        ("trainable.npz", False),
+        ("adapter/adapter_model.safetensors", False),
+    ],
+)
+def test_a_later_save_stays_only_if_the_named_checkpoint_has_lost_its_weights(endpoints, tmp_path, weights, stays):
+    job, named = Job(endpoints, tmp_path, "transformers"), tmp_path / "saved/checkpoint-4"
     job.run(crash=9)
-    (tmp_path / "saved/checkpoint-4" / manifest.NAME).unlink()
-    damage(tmp_path / "saved/checkpoint-4/model.safetensors")
-    lose_final_manifest(tmp_path / "saved/checkpoint-8")
-    edit(tmp_path / "saved/checkpoint-8", follows_save=follows_save)
-    job.forget()
-    job.program, files = partial(naming, True), manifest.summarize(str(tmp_path / "saved/checkpoint-8"))
-    job.run(fails=True)
-    assert [manifest.summarize(str(each)) for each in restored(tmp_path)] == [files]
-
-
-def test_a_named_checkpoint_that_loads_without_the_later_saves_export_becomes_the_last(endpoints, tmp_path):
-    job = Job(endpoints, tmp_path, "transformers")
-    job.run(crash=9)
-    (tmp_path / "saved/checkpoint-4" / manifest.NAME).unlink()
-    (tmp_path / "saved/checkpoint-8/pytorch_model.bin").write_text("export")
+    (named / manifest.NAME).unlink()
+    if weights == "truncated":
+        os.truncate(named / "model.safetensors", 100)
+    elif weights:
+        os.renames(named / "model.safetensors", named / weights)
+    else:
+        (named / "model.safetensors").unlink()
     lose_final_manifest(tmp_path / "saved/checkpoint-8")
     job.forget()
     job.program = partial(naming, True)
-    assert first_step(job.run(crash=6)) == 5
-    assert get_last_checkpoint(tmp_path / "saved") == str(tmp_path / "saved/checkpoint-4")
+    job.run(crash=5)
+    assert (tmp_path / "saved/checkpoint-8/model.safetensors").exists() == stays
+    assert not restored(tmp_path)
 
 
 def test_a_read_error_does_not_leave_a_later_scattered_save_to_a_rotation_by_step(seeded, tmp_path):

@@ -6,6 +6,7 @@ A launch that was not adopted may have continued the training of an adopted job.
 import json
 import pickletools
 import posixpath
+import re
 import zipfile
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -22,6 +23,10 @@ from raftkv.training.resume import Choice, Training, saved_by
 
 MAX_OPCODES = 100
 """`global_step` is the second entry of Lightning's checkpoints."""
+_WEIGHTS = re.compile(r"(pytorch_|adapter_)?model(-\d{5}-of-(?P<shards>\d{5}))?\.(safetensors|bin)")
+_NO_WEIGHTS = re.compile(
+    r"(optimizer|scheduler|scaler)\.pt|rng_state.*\.pth|training_args\.bin|tokenizer\.model|.*\.(json|txt|md|jinja)"
+)
 
 
 def choice_if_ahead(find_named: Callable[[], object], training: Training, resume_from: str | None) -> Choice | None:
@@ -96,6 +101,26 @@ def instead_of_incomplete(
         return remaining[:1]
 
     return from_first_worker(decide) if skipped else None
+
+
+def may_load_from(folder: str, named: Manifest) -> bool:
+    """Whether a named checkpoint is the Trainer's in that folder, and has not evidently lost weights, as to a kill in a rotation.
+
+    Any unknown file or subfolder may hold them.
+    """
+    with suppress(OSError):
+        if _resolved(str(named.location)) != _resolved(f"{folder}/checkpoint-{named.step}"):
+            return False
+        names = [each.name for each in Path(named.location).iterdir()]
+        formats = {_with_other_shards(each) for each in map(_WEIGHTS.fullmatch, names) if each}
+        if not formats:
+            return not all(map(_NO_WEIGHTS.fullmatch, names))
+        return not all(map(named.lack, formats))
+    return False
+
+
+def _with_other_shards(weights: re.Match[str]) -> tuple[str, ...]:
+    return tuple(re.sub(r"\d{5}", f"{shard + 1:05}", weights[0], count=1) for shard in range(int(weights["shards"] or 1)))
 
 
 def is_outdated(saved: Manifest) -> bool:

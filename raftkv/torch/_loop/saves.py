@@ -22,10 +22,11 @@ import torch.distributed as dist
 from raftkv.errors import RoundOverError
 from raftkv.log_line import log_line
 from raftkv.torch._loop.agreement import any_worker, from_all_workers, from_first_worker, sum_of_workers, world_rank
+from raftkv.torch._loop.named_checkpoint import may_load_from
 from raftkv.torch._loop.program import Program, log_once
 from raftkv.torch._loop.records import ANNOUNCE_WAIT_S
 from raftkv.training import aside, listings, manifest, rotated, storage
-from raftkv.training.late_files import LOADED_BY_ALL, STORAGE_TIMEOUT, TRAINER_STATE
+from raftkv.training.late_files import STORAGE_TIMEOUT, TRAINER_STATE
 from raftkv.training.manifest import ACCEPTED, OFFERED, START, Manifest, Progress
 from raftkv.training.resume import Choice, Training, manifests_in, without
 
@@ -214,16 +215,15 @@ class Saves:
     def begin_trainer(self, resumed: Manifest | None) -> None:
         """Deletes the incomplete saves after the checkpoint that the Trainer is about to load.
 
-        If that is a named one whose weights are in doubt, they are set aside. If it is a named one elsewhere, or there is none, they
-        stay until `delete_incomplete`, and their files are listed to notice what the program adds.
+        Without such a checkpoint in the folder, they may be all that remains of the training, and stay until `delete_incomplete`.
+        Their files are then listed, to notice what the program adds.
         """
         if not self.writes:
             return
         self.skipped = self.skipped + [each for each in self._spared if not each.is_copy]
-        if resumed is not None and (self.checkpoints or _is_trainers_in(self.training.folder, resumed)):
+        if self.skipped and resumed is not None and (self.checkpoints or may_load_from(self.training.folder, resumed)):
             later = [each for each in self.skipped if each.step > resumed.step and _is_incomplete(each, resumed.step)]
-            unneeded = [each for each in later if self.checkpoints or _has_weights(resumed, like=each)]
-            self.delete(unneeded, f"it is incomplete, and the training resumes after step {resumed.step}")
+            self.delete(later, f"it is incomplete, and the training resumes after step {resumed.step}")
             self._set_aside_remaining(later)
         incomplete = [each for each in self.skipped if each.unfinished or each.scattered]
         self._own_files = listings.own_files(self.training.folder, self.training.job, incomplete)
@@ -453,23 +453,6 @@ class Saves:
         """A folder in which this training neither overwrites nor rotates the checkpoints of others."""
         name = re.sub(r"[^\w.-]", "_", f"job-{self.training.job}-{self.training.name}")
         return posixpath.join(self.training.folder, name)
-
-
-def _is_trainers_in(folder: str, saved: Manifest) -> bool:
-    return Path(saved.location).resolve() == Path(folder, f"checkpoint-{saved.step}").resolve()
-
-
-def _has_weights(named: Manifest, *, like: Manifest) -> bool:
-    """A kill may have interrupted its rotation. Another save shows which files to expect, unless their formats differ."""
-    with suppress(OSError):
-        own, expected = _weights(named), _weights(like)
-        return not named.lack(own if own and own.isdisjoint(expected) else expected)
-    return False
-
-
-def _weights(saved: Manifest) -> set[str]:
-    files = (each for each in Path(saved.location).iterdir() if each.suffix in {".safetensors", ".bin"})
-    return {each.name for each in files if LOADED_BY_ALL.fullmatch(each.name)}
 
 
 def _is_incomplete(skipped: Manifest, step: int) -> bool:
