@@ -173,7 +173,7 @@ class RaftkvCallback(TrainerCallback):
         elif run.saves.shares_folder:
             self._folder = run.saves.own_subfolder()
             log(f"the checkpoints of this training go to {self._folder}")
-        run.saves.begin_trainer(self._resumed)
+        run.saves.begin_trainer(self._resumed, has_own_load=private.has_own_load(trainer))
         any_worker(False)  # the program's hooks may look for the last checkpoint too
         self._data = TrainerData(trainer, run, self._resumed, self._global_batch, keep_batch_size=self.keep_batch_size)
         self._connect()

@@ -251,13 +251,18 @@ def test_a_later_save_that_cannot_be_deleted_at_the_resume_is_set_aside(endpoint
         (None, True),
         ("truncated", True),
         ("model-00002-of-00002.safetensors", True),
-        ("model-00001-of-00001.safetensors", False),
+        ("model-00000-of-00002.safetensors", False),
+        ("../../elsewhere", False),
         ("pytorch_model.bin", False),
         ("trainable.npz", False),
         ("adapter/adapter_model.safetensors", False),
     ],
 )
 def test_a_later_save_stays_only_if_the_named_checkpoint_has_lost_its_weights(endpoints, tmp_path, weights, stays):
+    def with_own_load(**options):
+        transformers.Trainer._load_from_checkpoint = lambda *_: None
+        naming(True, **options)
+
     job, named = Job(endpoints, tmp_path, "transformers"), tmp_path / "saved/checkpoint-4"
     job.run(crash=9)
     (named / manifest.NAME).unlink()
@@ -267,9 +272,12 @@ def test_a_later_save_stays_only_if_the_named_checkpoint_has_lost_its_weights(en
         os.renames(named / "model.safetensors", named / weights)
     else:
         (named / "model.safetensors").unlink()
+    if "-of-" in str(weights):
+        index = {"metadata": {}, "weight_map": {"weight": "model-00000-of-00002.safetensors"}}
+        (named / "model.safetensors.index.json").write_text(json.dumps(index))
     lose_final_manifest(tmp_path / "saved/checkpoint-8")
     job.forget()
-    job.program = partial(naming, True)
+    job.program = with_own_load if weights == "../../elsewhere" else partial(naming, True)
     job.run(crash=5)
     assert (tmp_path / "saved/checkpoint-8/model.safetensors").exists() == stays
     assert not restored(tmp_path)

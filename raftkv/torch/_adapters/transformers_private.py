@@ -110,5 +110,13 @@ def has_own_rotation(trainer: Trainer) -> bool:
     """Whether the program has replaced a function that chooses the checkpoints to delete, for example to keep milestones."""
     functions = [getattr(trainer, name, None) for name in ("_rotate_checkpoints", "_sorted_checkpoints")]
     functions += [getattr(transformers.trainer_utils, name, None) for name in ("rotate_checkpoints", "sort_checkpoints")]
-    modules = [getattr(each, "__globals__", {}).get("__name__", "") for each in functions if each]  # `wraps` copies __module__
-    return not all(module.startswith("transformers.") for module in modules)
+    return any(_is_replaced(each) for each in functions if each)
+
+
+def has_own_load(trainer: Trainer) -> bool:
+    """Whether the program has replaced the method that loads the weights. Comes before raftkv wraps it."""
+    return _is_replaced(getattr(trainer, LOAD_WEIGHTS))
+
+
+def _is_replaced(function: Any) -> bool:
+    return not getattr(function, "__globals__", {}).get("__name__", "").startswith("transformers.")  # `wraps` copies __module__

@@ -23,7 +23,7 @@ from raftkv.training.resume import Choice, Training, saved_by
 
 MAX_OPCODES = 100
 """`global_step` is the second entry of Lightning's checkpoints."""
-_WEIGHTS = re.compile(r"(pytorch_|adapter_)?model(-\d{5}-of-(?P<shards>\d{5}))?\.(safetensors|bin)")
+_WEIGHTS = re.compile(r"(pytorch_|adapter_)?model(-\d+-of-\d+)?\.(safetensors|bin)")
 _NO_WEIGHTS = re.compile(
     r"(optimizer|scheduler|scaler)\.pt|rng_state.*\.pth|training_args\.bin|tokenizer\.model|.*\.(json|txt|md|jinja)"
 )
@@ -103,24 +103,20 @@ def instead_of_incomplete(
     return from_first_worker(decide) if skipped else None
 
 
-def may_load_from(folder: str, named: Manifest) -> bool:
+def may_load_from(folder: str, named: Manifest, *, has_own_load: bool) -> bool:
     """Whether a named checkpoint is the Trainer's in that folder, and has not evidently lost weights, as to a kill in a rotation.
 
-    Any unknown file or subfolder may hold them.
+    Any unknown file or subfolder may hold them, and a program's own load may take them from anywhere.
     """
-    with suppress(OSError):
-        if _resolved(str(named.location)) != _resolved(f"{folder}/checkpoint-{named.step}"):
-            return False
-        names = [each.name for each in Path(named.location).iterdir()]
-        formats = {_with_other_shards(each) for each in map(_WEIGHTS.fullmatch, names) if each}
-        if not formats:
-            return not all(map(_NO_WEIGHTS.fullmatch, names))
-        return not all(map(named.lack, formats))
-    return False
-
-
-def _with_other_shards(weights: re.Match[str]) -> tuple[str, ...]:
-    return tuple(re.sub(r"\d{5}", f"{shard + 1:05}", weights[0], count=1) for shard in range(int(weights["shards"] or 1)))
+    if _resolved(str(named.location)) != _resolved(f"{folder}/checkpoint-{named.step}"):
+        return False
+    with suppress(OSError, ValueError, KeyError):
+        files = [*Path(named.location).iterdir()]
+        if not has_own_load and all(_WEIGHTS.fullmatch(each.name) or _NO_WEIGHTS.fullmatch(each.name) for each in files):
+            formats = [{each.name} for each in files if _WEIGHTS.fullmatch(each.name) and "-of-" not in each.name]
+            formats += [{*json.loads(each.read_bytes())["weight_map"].values()} for each in files if each.match("*.index.json")]
+            return not all(map(named.lack, formats))
+    return True
 
 
 def is_outdated(saved: Manifest) -> bool:

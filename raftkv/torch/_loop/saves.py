@@ -212,7 +212,7 @@ class Saves:
         self.skipped = without(self.skipped, old)
         self.delete([*filter(_is_debris, old)], f"it never became usable, and step {complete.step} is complete")
 
-    def begin_trainer(self, resumed: Manifest | None) -> None:
+    def begin_trainer(self, resumed: Manifest | None, *, has_own_load: bool) -> None:
         """Deletes the incomplete saves after the checkpoint that the Trainer is about to load.
 
         Without such a checkpoint in the folder, they may be all that remains of the training, and stay until `delete_incomplete`.
@@ -221,12 +221,13 @@ class Saves:
         if not self.writes:
             return
         self.skipped = self.skipped + [each for each in self._spared if not each.is_copy]
-        if self.skipped and resumed is not None and (self.checkpoints or may_load_from(self.training.folder, resumed)):
+        folder = self.training.folder
+        if self.skipped and resumed and (self.checkpoints or may_load_from(folder, resumed, has_own_load=has_own_load)):
             later = [each for each in self.skipped if each.step > resumed.step and _is_incomplete(each, resumed.step)]
             self.delete(later, f"it is incomplete, and the training resumes after step {resumed.step}")
             self._set_aside_remaining(later)
         incomplete = [each for each in self.skipped if each.unfinished or each.scattered]
-        self._own_files = listings.own_files(self.training.folder, self.training.job, incomplete)
+        self._own_files = listings.own_files(folder, self.training.job, incomplete)
 
     def _is_unchanged(self, skipped: Manifest) -> bool:
         with suppress(OSError):
