@@ -272,6 +272,7 @@ def test_a_later_save_stays_only_if_the_named_checkpoint_has_lost_its_weights(en
         os.renames(named / "model.safetensors", named / weights)
     else:
         (named / "model.safetensors").unlink()
+    (named / "data.index.json").write_text("[]")
     if "-of-" in str(weights):
         index = {"metadata": {}, "weight_map": {"weight": "model-00000-of-00002.safetensors"}}
         (named / "model.safetensors.index.json").write_text(json.dumps(index))

@@ -114,8 +114,8 @@ def has_own_rotation(trainer: Trainer) -> bool:
 
 
 def has_own_load(trainer: Trainer) -> bool:
-    """Whether the program has replaced the method that loads the weights. Comes before raftkv wraps it."""
-    return _is_replaced(getattr(trainer, LOAD_WEIGHTS))
+    """Whether the program has replaced `train` or the method that loads the weights. Comes before raftkv wraps the latter."""
+    return _is_replaced(getattr(trainer, LOAD_WEIGHTS)) or _is_replaced(type(trainer).train)
 
 
 def _is_replaced(function: Any) -> bool:

@@ -24,6 +24,7 @@ from raftkv.training.resume import Choice, Training, saved_by
 MAX_OPCODES = 100
 """`global_step` is the second entry of Lightning's checkpoints."""
 _WEIGHTS = re.compile(r"(pytorch_|adapter_)?model(-\d+-of-\d+)?\.(safetensors|bin)")
+_INDEXES = ("model.safetensors.index.json", "pytorch_model.bin.index.json")
 _NO_WEIGHTS = re.compile(
     r"(optimizer|scheduler|scaler)\.pt|rng_state.*\.pth|training_args\.bin|tokenizer\.model|.*\.(json|txt|md|jinja)"
 )
@@ -114,7 +115,7 @@ def may_load_from(folder: str, named: Manifest, *, has_own_load: bool) -> bool:
         files = [*Path(named.location).iterdir()]
         if not has_own_load and all(_WEIGHTS.fullmatch(each.name) or _NO_WEIGHTS.fullmatch(each.name) for each in files):
             formats = [{each.name} for each in files if _WEIGHTS.fullmatch(each.name) and "-of-" not in each.name]
-            formats += [{*json.loads(each.read_bytes())["weight_map"].values()} for each in files if each.match("*.index.json")]
+            formats += [{*json.loads(each.read_bytes())["weight_map"].values()} for each in files if each.name in _INDEXES]
             return not all(map(named.lack, formats))
     return True
 
