@@ -252,16 +252,24 @@ def test_a_later_save_that_cannot_be_deleted_at_the_resume_is_set_aside(endpoint
         ("truncated", True),
         ("model-00002-of-00002.safetensors", True),
         ("model-00000-of-00002.safetensors", False),
-        ("../../elsewhere", False),
+        ("../../for the load", False),
+        ("../../for train", False),
         ("pytorch_model.bin", False),
         ("trainable.npz", False),
         ("adapter/adapter_model.safetensors", False),
     ],
 )
 def test_a_later_save_stays_only_if_the_named_checkpoint_has_lost_its_weights(endpoints, tmp_path, weights, stays):
-    def with_own_load(**options):
-        transformers.Trainer._load_from_checkpoint = lambda *_: None
-        naming(True, **options)
+    def resuming(**options):
+        def attach_and_name(trainer, **_):
+            if weights == "../../for the load":
+                trainer._load_from_checkpoint = lambda *_: None
+            elif weights == "../../for train":
+                trainer.train = partial(trainer.train)
+            return SimpleNamespace(train=partial(attach(trainer).train, True))
+
+        attach, programs.raftkv.torch.transformers.attach = programs.raftkv.torch.transformers.attach, attach_and_name
+        programs.Script(**options).run("transformers")
 
     job, named = Job(endpoints, tmp_path, "transformers"), tmp_path / "saved/checkpoint-4"
     job.run(crash=9)
@@ -278,7 +286,7 @@ def test_a_later_save_stays_only_if_the_named_checkpoint_has_lost_its_weights(en
         (named / "model.safetensors.index.json").write_text(json.dumps(index))
     lose_final_manifest(tmp_path / "saved/checkpoint-8")
     job.forget()
-    job.program = with_own_load if weights == "../../elsewhere" else partial(naming, True)
+    job.program = resuming
     job.run(crash=5)
     assert (tmp_path / "saved/checkpoint-8/model.safetensors").exists() == stays
     assert not restored(tmp_path)

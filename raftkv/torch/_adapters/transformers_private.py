@@ -115,7 +115,7 @@ def has_own_rotation(trainer: Trainer) -> bool:
 
 def has_own_load(trainer: Trainer) -> bool:
     """Whether the program has replaced `train` or the method that loads the weights. Comes before raftkv wraps the latter."""
-    return _is_replaced(getattr(trainer, LOAD_WEIGHTS)) or _is_replaced(type(trainer).train)
+    return _is_replaced(getattr(trainer, LOAD_WEIGHTS)) or _is_replaced(getattr(trainer.train, "raftkv_wraps", trainer.train))
 
 
 def _is_replaced(function: Any) -> bool:
