@@ -265,7 +265,8 @@ def test_a_later_save_stays_only_if_the_named_checkpoint_has_lost_its_weights(en
             if weights == "../../for the load":
                 trainer._load_from_checkpoint = lambda *_: None
             elif weights == "../../for train":
-                trainer.train = partial(trainer.train)
+                trainer.train, method = partial(trainer.train), trainer.train
+                trainer.train.__globals__ = method.__globals__  # as wrapt's proxy shows them
             return SimpleNamespace(train=partial(attach(trainer).train, True))
 
         attach, programs.raftkv.torch.transformers.attach = programs.raftkv.torch.transformers.attach, attach_and_name
