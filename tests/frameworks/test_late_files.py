@@ -10,7 +10,7 @@ import sys
 import time
 from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
+from types import MethodType, SimpleNamespace
 
 import pytest
 import torch
@@ -253,6 +253,7 @@ def test_a_later_save_that_cannot_be_deleted_at_the_resume_is_set_aside(endpoint
         ("model-00002-of-00002.safetensors", True),
         ("model-00000-of-00002.safetensors", False),
         ("../../for the load", False),
+        ("../../for a bound proxy", False),
         ("../../for train", False),
         ("pytorch_model.bin", False),
         ("trainable.npz", False),
@@ -264,6 +265,10 @@ def test_a_later_save_stays_only_if_the_named_checkpoint_has_lost_its_weights(en
         def attach_and_name(trainer, **_):
             if weights == "../../for the load":
                 trainer._load_from_checkpoint = lambda *_: None
+            elif weights == "../../for a bound proxy":
+                proxy = partial(transformers.Trainer._load_from_checkpoint)
+                proxy.__globals__ = proxy.func.__globals__
+                trainer._load_from_checkpoint = MethodType(proxy, trainer)
             elif weights == "../../for train":
                 trainer.train, method = partial(trainer.train), trainer.train
                 trainer.train.__globals__ = method.__globals__  # as wrapt's proxy shows them

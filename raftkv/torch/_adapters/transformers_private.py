@@ -4,7 +4,7 @@ tests/frameworks/test_libraries.py checks the list.
 """
 # ruff: noqa: SLF001
 
-from types import MethodType
+from types import FunctionType, MethodType
 from typing import Any
 
 import transformers
@@ -117,7 +117,8 @@ def has_own_rotation(trainer: Trainer) -> bool:
 def has_own_load(trainer: Trainer) -> bool:
     """Whether the program has replaced `train` or the method that loads the weights. Comes before raftkv wraps the latter."""
     methods = getattr(trainer, LOAD_WEIGHTS), getattr(trainer.train, "raftkv_wraps", trainer.train)
-    return any(type(each) is not MethodType or _is_replaced(each) for each in methods)  # a proxy forwards __globals__
+    has_proxy = any(type(each) is not MethodType or type(each.__func__) is not FunctionType for each in methods)
+    return has_proxy or any(map(_is_replaced, methods))  # a proxy forwards __globals__
 
 
 def _is_replaced(function: Any) -> bool:
