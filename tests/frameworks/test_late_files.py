@@ -365,6 +365,38 @@ def test_a_link_that_the_program_adds_to_a_marked_save_is_not_deleted(seeded, tm
     assert [each.read_text() for each in tmp_path.glob("saved/.raftkv-*--data.link.*")] == [str(tmp_path / "seed")]
 
 
+def test_an_empty_folder_that_an_evaluator_adds_to_a_marked_save_does_not_mislead_pruning(seeded, tmp_path, monkeypatch):
+    def evaluate(_):
+        for each in Path("saved").glob("checkpoint-*"):
+            (each / "evaluation").mkdir(exist_ok=True)
+
+    seeded.run(notice=6, before_optimizer=evaluate)
+    monkeypatch.chdir(tmp_path)
+    keep_the_highest_step()
+    assert first_step(seeded.run(crash=8)) == 7
+
+
+def test_a_folder_that_each_run_prepares_outlasts_a_kill_in_its_save_and_an_earlier_save(endpoints, tmp_path):
+    plots = tmp_path / "saved/checkpoint-4/plots"
+
+    def prepare_and_plot(step):
+        if step == 1:
+            plots.mkdir(parents=True, exist_ok=True)
+        elif step == 4:
+            (plots / "loss").touch()
+
+    def killed_before_the_manifest(**options):
+        manifest.Manifest.write = lambda _: os._exit(9)
+        programs.Script(**options).run("transformers")
+
+    job = Job(endpoints, tmp_path, killed_before_the_manifest, before_optimizer=prepare_and_plot, keep=None)
+    job.run(fails=True)
+    (plots / "loss").unlink()
+    job.program = "transformers"
+    assert first_step(job.run(save_every=2, notice=5)) == 1
+    assert (plots / "loss").exists()
+
+
 @pytest.mark.parametrize("steps", [[4], [4, 8]], ids=["that one", "a later one"])
 def test_a_marked_save_stays_if_the_program_has_resumed_from_it(endpoints, tmp_path, steps):
     job = Job(endpoints, tmp_path, "transformers", keep=None)
