@@ -376,7 +376,7 @@ def test_an_empty_folder_that_an_evaluator_adds_to_a_marked_save_does_not_mislea
     assert first_step(seeded.run(crash=8)) == 7
 
 
-def test_a_folder_that_each_run_prepares_outlasts_a_kill_in_its_save_and_an_earlier_save(endpoints, tmp_path):
+def test_a_prepared_folder_stays_if_the_killed_run_had_prepared_it_too(endpoints, tmp_path):
     plots = tmp_path / "saved/checkpoint-4/plots"
 
     def prepare_and_plot(step):
