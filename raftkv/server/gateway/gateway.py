@@ -28,6 +28,7 @@ from raftkv.server.gateway.routes import routes
 from raftkv.server.gateway.websocket import WebSocketCall, is_websocket_request
 from raftkv.server.http2.options import Hooks
 from raftkv.server.rpc.method import RpcMethod
+from raftkv.server.threads import block_sigusr1
 
 KEEPALIVE_SECONDS: Final = 75.0
 """The time for which a connection may be idle, or take to send the head of a request."""
@@ -63,7 +64,7 @@ class Gateway:
         self._metrics = metrics
         self._origins = origins
         self._on_drain = on_drain
-        self._worker = ThreadPoolExecutor(1, "raftkv-gateway")
+        self._worker = ThreadPoolExecutor(1, "raftkv-gateway", initializer=block_sigusr1)
         self._worker.submit(bool)  # starts the thread now, because the limit of threads may be reached at the first scrape
         self._dependencies = CallDependencies(hooks or Hooks(), max_message_bytes, self._worker, lambda: self._stopping)
         self._calls: dict[Any, asyncio.Task[Any]] = {}

@@ -11,9 +11,10 @@ import ctypes
 import gc
 import os
 import random
+import socket
 import warnings
 from collections.abc import Coroutine, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Any
 
 import structlog
@@ -41,6 +42,7 @@ from raftkv.server.replica.replica import Replica
 from raftkv.server.replica.snapshots import on_storage
 from raftkv.server.storage.rocks import RocksEngine
 from raftkv.server.storage.thread import StorageThread
+from raftkv.server.threads import sigusr1_blocked
 from raftkv.telemetry import LogOutputs, configure_logs
 from raftkv.tracing import Recorder, open_recorder
 
@@ -60,6 +62,7 @@ LARGEST_KEPT_BYTES = 4 * 1024 * 1024
 """Larger blocks of memory are returned at once."""
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 """The constants of glibc's malloc.h."""
+_NUMERIC = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
 
 
 def run(config: ServerConfig) -> None:
@@ -101,11 +104,15 @@ class _Process:
         loop = asyncio.get_running_loop()
         stop_requested: asyncio.Future[None] = loop.create_future()
         # Opening the database blocks the interpreter. Until it is open, signals have their default effect.
-        engine = RocksEngine(self._config.directory)
+        with sigusr1_blocked():
+            engine = RocksEngine(self._config.directory)
         handle_signals(stop_requested.cancel, self._logs)
         storage = StorageThread(loop)
         try:
-            with dns.reserved_threads():
+            with ExitStack() as threads:
+                with sigusr1_blocked():
+                    threads.enter_context(dns.reserved_threads())
+                    await loop.getnameinfo(("127.0.0.1", 0), _NUMERIC)  # starts libuv's threads, as the first listener would
                 await self._run_node(engine, storage, stop_requested)
         except BaseExceptionGroup as group:
             raise _first_error(group) from group
@@ -131,13 +138,14 @@ class _Process:
         components = load_components(
             engine, storage, BootClock(), raft_config(config, identity.node_id), raft_rng=raft_rng, rng=self._rng
         )
-        self._recorder = open_recorder(
-            config.collector,
-            service=config.tracing_service_name,
-            node=f"{identity.node_id:x}",
-            now=components.clock.now,
-            unix_time=unix_time,
-        )
+        with sigusr1_blocked():
+            self._recorder = open_recorder(
+                config.collector,
+                service=config.tracing_service_name,
+                node=f"{identity.node_id:x}",
+                now=components.clock.now,
+                unix_time=unix_time,
+            )
         if identity.node_id in components.machine.removed:
             raise RemovedMemberError(identity.node_id)
         if (own := components.machine.members.get(identity.node_id)) is not None:

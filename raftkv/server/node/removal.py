@@ -14,6 +14,7 @@ from raftkv.config import ServerConfig
 from raftkv.errors import RemovedMemberError, StorageError
 from raftkv.membership import Action, Quorum, WithData, decide
 from raftkv.server.replica.replica import Replica
+from raftkv.server.threads import sigusr1_blocked
 
 log = structlog.get_logger(__name__)
 
@@ -30,7 +31,11 @@ async def record_instance(replica: Replica, config: ServerConfig) -> None:
     pause_s = POLL_S
     while True:
         try:
-            await asyncio.to_thread(_write, config.directory / INSTANCE, config.instance_id)
+            with sigusr1_blocked():
+                writing = asyncio.get_running_loop().run_in_executor(
+                    None, _write, config.directory / INSTANCE, config.instance_id
+                )
+            await writing
         except (OSError, RuntimeError) as error:  # the latter: no thread can be started
             if pause_s == POLL_S:
                 log.warning(

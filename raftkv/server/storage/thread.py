@@ -18,6 +18,7 @@ from queue import SimpleQueue
 from typing import Any, Protocol, TypeVar
 
 from raftkv.errors import StorageError, UnavailableError
+from raftkv.server.threads import block_sigusr1
 
 T = TypeVar("T")
 
@@ -80,6 +81,7 @@ class StorageThread:
 
     def submit_background(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         def run() -> None:
+            block_sigusr1()
             result: Any = result_or_exception(job)
             with suppress(RuntimeError):  # the loop may be closed already, as below
                 self._loop.call_soon_threadsafe(done, result)
@@ -104,6 +106,7 @@ class StorageThread:
         self._worker.join()
 
     def _run(self) -> None:
+        block_sigusr1()
         get, post, finish = self._jobs.get, self._loop.call_soon_threadsafe, self._finish
         # The loop may close first if the process ends early.
         with suppress(RuntimeError):

@@ -13,6 +13,7 @@ from typing import TypeVar
 import bcrypt
 
 from raftkv.errors import RequestError, TooManyRequestsError
+from raftkv.server.threads import block_sigusr1
 
 T = TypeVar("T")
 
@@ -34,7 +35,7 @@ class PasswordHasher:
 
     def __init__(self, cost: int = DEFAULT_COST) -> None:
         self._cost = cost
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="bcrypt")
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="bcrypt", initializer=block_sigusr1)
         self._waiting = 0
         self._dummy_hash: bytes | None = None
         """A hash that no password matches, of the same cost as all others."""
