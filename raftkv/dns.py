@@ -44,12 +44,13 @@ class _Threads:
 
     def __init__(self) -> None:
         self._queue: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self.initializer: Callable[[], None] | None = None
         self._reserved = 0
         self._queued: set[asyncio.Future[Sequence[Any] | Exception]] = set()
         """The outcomes of the calls that occupy a reserved thread, or wait for one."""
 
     def reserve(self) -> None:
-        while self._reserved < RESERVED_THREADS and _start_thread(self._serve):
+        while self._reserved < RESERVED_THREADS and _start_thread(self._serve, self.initializer):
             self._reserved += 1
 
     def release(self) -> None:
@@ -85,7 +86,7 @@ class _Threads:
 
     def _submit(self, call: Callable[[], None], outcome: asyncio.Future[Sequence[Any] | Exception]) -> bool:
         """Returns False if no thread is reserved and none can be started."""
-        if len(self._queued) >= self._reserved and _start_thread(call):
+        if len(self._queued) >= self._reserved and _start_thread(call, self.initializer):
             return True
         if not self._reserved:
             return False
@@ -103,9 +104,14 @@ def _is_monkey_patched() -> bool:
     return bool(getattr(sys.modules.get("eventlet.patcher"), "already_patched", False))
 
 
-def _start_thread(work: Callable[[], None]) -> bool:
+def _start_thread(work: Callable[[], None], initializer: Callable[[], None] | None) -> bool:
+    def run() -> None:
+        if initializer is not None:
+            initializer()
+        work()
+
     try:
-        threading.Thread(target=work, name="raftkv-resolver", daemon=True).start()
+        threading.Thread(target=run, name="raftkv-resolver", daemon=True).start()
     except RuntimeError:  # the process is at its limit of threads, or exits
         return False
     return True
@@ -167,9 +173,13 @@ def _lookups() -> _Lookups:
 
 
 @contextmanager
-def reserved_threads() -> Iterator[None]:
-    """Keeps threads for the lookups of the running loop, so that a member finds its peers when it can start no more threads."""
+def reserved_threads(initializer: Callable[[], None] | None = None) -> Iterator[None]:
+    """Keeps threads for the lookups of the running loop, so that a member finds its peers when it can start no more threads.
+
+    From now on, each new lookup thread of this loop calls `initializer` first.
+    """
     threads = _lookups().threads
+    threads.initializer = initializer
     threads.reserve()
     try:
         yield

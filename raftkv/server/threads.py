@@ -1,4 +1,4 @@
-"""Leaves SIGUSR1 to the main thread, which runs the event loop: every other thread of a node blocks it.
+"""Leaves SIGUSR1 to the main thread, which runs the event loop: the threads that work beside the loop block it.
 
 faulthandler's handler reads all stacks without the GIL. In another thread it would read the loop's stack while that changes, which often
 crashes the process. The kernel prefers the main thread, but not if it has another signal pending, or after a pause of the process.
@@ -13,7 +13,7 @@ from contextlib import contextmanager
 
 
 def block_sigusr1() -> None:
-    """Call it first in a new thread."""
+    """Blocks SIGUSR1 in the calling thread. Call it first in a new thread."""
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGUSR1})
 
 

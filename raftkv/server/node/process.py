@@ -14,7 +14,7 @@ import random
 import socket
 import warnings
 from collections.abc import Coroutine, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from typing import Any
 
 import structlog
@@ -42,7 +42,7 @@ from raftkv.server.replica.replica import Replica
 from raftkv.server.replica.snapshots import on_storage
 from raftkv.server.storage.rocks import RocksEngine
 from raftkv.server.storage.thread import StorageThread
-from raftkv.server.threads import sigusr1_blocked
+from raftkv.server.threads import block_sigusr1, sigusr1_blocked
 from raftkv.telemetry import LogOutputs, configure_logs
 from raftkv.tracing import Recorder, open_recorder
 
@@ -109,10 +109,9 @@ class _Process:
         handle_signals(stop_requested.cancel, self._logs)
         storage = StorageThread(loop)
         try:
-            with ExitStack() as threads:
-                with sigusr1_blocked():
-                    threads.enter_context(dns.reserved_threads())
-                    await loop.getnameinfo(("127.0.0.1", 0), _NUMERIC)  # starts libuv's threads, as the first listener would
+            with sigusr1_blocked():
+                await loop.getnameinfo(("127.0.0.1", 0), _NUMERIC)  # starts libuv's threads, as the first listener would
+            with dns.reserved_threads(initializer=block_sigusr1):
                 await self._run_node(engine, storage, stop_requested)
         except BaseExceptionGroup as group:
             raise _first_error(group) from group

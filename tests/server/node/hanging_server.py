@@ -3,13 +3,16 @@
 import asyncio
 import ctypes
 import os
+import socket
 import sys
 
+from raftkv import dns
 from raftkv.server.storage.thread import StorageThread
 from raftkv.telemetry import LogOutputs
 from raftkv_cli.main import run
 
 BEGUN = b"the hang has begun\n"
+LOOKUPS = []
 
 
 def spinning():
@@ -32,6 +35,13 @@ def holding_the_gil():
 
 def holding_the_gil_in_a_thread():
     StorageThread(asyncio.get_running_loop()).submit_background(holding_the_gil, print)
+
+
+def looking_up_names():
+    """More lookups hang than there are reserved threads."""
+    socket.getaddrinfo = lambda *_: waiting()
+    loop = asyncio.get_running_loop()
+    LOOKUPS.extend(loop.create_task(dns.look_up("localhost", port)) for port in range(dns.RESERVED_THREADS))
 
 
 if __name__ == "__main__":

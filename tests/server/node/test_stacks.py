@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv import dns
 from raftkv.server.node.removal import INSTANCE
 from tests.harness.raftkv import RaftkvCluster
 from tests.server.node.hanging_server import BEGUN
@@ -45,13 +46,14 @@ def test_each_signal_shows_where_a_member_hangs(start_cluster, hang):
     node.kill()
 
 
-def threads_of(node):
-    """Maps the id of each thread to whether it blocks SIGUSR1."""
-    threads = {}
+def takers(node):
+    """Returns the ids of the threads that do not block SIGUSR1."""
+    threads = []
     for status in Path(f"/proc/{node.process.pid}/task").glob("*/status"):
         with suppress(OSError):  # it has ended
             mask = int(re.search(r"SigBlk:\s(\w+)", status.read_text())[1], 16)
-            threads[int(status.parent.name)] = bool(mask >> signal.SIGUSR1 - 1 & 1)
+            if not mask & 1 << signal.SIGUSR1 - 1:
+                threads.append(int(status.parent.name))
     return threads
 
 
@@ -73,8 +75,11 @@ def test_only_the_main_thread_takes_the_signal(start_cluster):
         cluster = start_cluster(RaftkvCluster, options=options)
         (node,) = cluster.nodes
         cluster.wait_until((node.data / INSTANCE).exists, "the instance is recorded")
-        cluster.wait_until(
-            lambda: [thread for thread, blocks in threads_of(node).items() if not blocks] == [node.process.pid],
-            "all other threads block the signal",
-            timeout_s=10.0,
-        )
+        cluster.wait_until(lambda: takers(node) == [node.process.pid], "all other threads block the signal")
+
+
+def test_the_threads_of_hanging_lookups_do_not_take_the_signal(start_cluster):
+    cluster, node = hanging(start_cluster, "looking_up_names")
+    cluster.wait_until(lambda: node.log.read_bytes().count(BEGUN) > dns.RESERVED_THREADS, "further threads run")
+    cluster.wait_until(lambda: takers(node) == [node.process.pid], "all other threads block the signal")
+    node.kill()
