@@ -21,6 +21,7 @@ from raftkv.errors import AuthFailedError
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
+from tests.server.node.test_stacks import takers
 
 SECRETS = ("s3cret-value", "s3cret-password", "s3cret-key")
 TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"
@@ -95,6 +96,12 @@ def test_a_request_is_traced_from_the_client_to_the_disk(start_cluster: StartClu
     assert receiver.services == {"kv"}
     check_logs(cluster, f"{put.trace_id:032x}")
     assert not [secret for secret in SECRETS if any(secret.encode() in span.SerializeToString() for span in receiver.spans)]
+
+
+def test_the_exporters_threads_do_not_take_sigusr1(start_cluster, collector):
+    cluster = start_cluster(RaftkvCluster, options={"tracing-endpoint": collector[1]})
+    (node,) = cluster.nodes
+    cluster.wait_until(lambda: takers(node) == [node.process.pid], "all other threads block the signal")
 
 
 def in_the_gateway(cluster: ServerCluster) -> None:

@@ -3,7 +3,6 @@
 import os
 import re
 import signal
-import socket
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -70,12 +69,10 @@ def test_the_loop_is_interrupted_while_its_stack_is_read(start_cluster):
 
 
 def test_only_the_main_thread_takes_the_signal(start_cluster):
-    with socket.create_server(("127.0.0.1", 0)) as collector:
-        options = {"instance-id": "first", "tracing-endpoint": f"http://127.0.0.1:{collector.getsockname()[1]}"}
-        cluster = start_cluster(RaftkvCluster, options=options)
-        (node,) = cluster.nodes
-        cluster.wait_until((node.data / INSTANCE).exists, "the instance is recorded")
-        cluster.wait_until(lambda: takers(node) == [node.process.pid], "all other threads block the signal")
+    cluster = start_cluster(RaftkvCluster, options={"instance-id": "first"})
+    (node,) = cluster.nodes
+    cluster.wait_until((node.data / INSTANCE).exists, "the instance is recorded")
+    cluster.wait_until(lambda: takers(node) == [node.process.pid], "all other threads block the signal")
 
 
 def test_the_threads_of_hanging_lookups_do_not_take_the_signal(start_cluster):
