@@ -4,6 +4,7 @@ Each function takes values that both have, and yields a finding if they are out 
 those of etcd's hardware guide, because Raft waits for the same things here.
 """
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
@@ -162,11 +163,12 @@ def check_versions(by_member: Mapping[str, str]) -> Iterator[Finding]:
     for name, version in by_member.items():
         versions.setdefault(version, []).append(name)
     if len(versions) > 1:
+        oldest_first = sorted(versions, key=lambda version: [int(number) for number in re.findall(r"\d+", version)])
         yield Finding(
             severity=Severity.WARNING,
             check="versions",
             subject="cluster",
-            problem="; ".join(f"{version} on {', '.join(names)}" for version, names in sorted(versions.items())),
+            problem="; ".join(f"{version} on {', '.join(versions[version])}" for version in oldest_first),
             advice="Finish the upgrade: restart the members with the newest version, one after the other, the leader last.",
         )
 

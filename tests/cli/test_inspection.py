@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.health_rules import check_disk
+from raftkv.health_rules import check_disk, check_versions
 from raftkv.pb import rpc
 from raftkv_cli.commands.doctor import diagnose, wrapped
 from raftkv_cli.commands.member_watch import differences
@@ -232,3 +232,8 @@ def test_only_a_longer_election_timeout_changes_the_bound_of_round_trips(timeout
     if timeout_s:
         lines.append(f"raftkv_election_timeout_seconds {timeout_s}")
     assert ("slow-network" in found(member(1, metrics=Scrape.parse("\n".join(lines))))) == is_slow
+
+
+def test_versions_are_listed_by_their_numbers():
+    (finding,) = check_versions({"a": "0.10.0", "b": "0.9.0", "c": "0.10.0"})
+    assert finding.problem == "0.9.0 on b; 0.10.0 on a, c"

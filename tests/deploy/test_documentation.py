@@ -35,7 +35,7 @@ def test_examples_print_the_output_on_their_page(
 
 def test_page_on_upgrades_shows_what_doctor_says_of_mixed_versions() -> None:
     (shown,) = (block.text for block in blocks(page_named("upgrades")) if block.language == "text")
-    findings = list(check_versions({"a": "0.6.0", "b": "0.6.0", "c": "0.5.0"}))
+    findings = list(check_versions({"a": "0.10.0", "b": "0.10.0", "c": "0.9.0"}))
     assert dedent(shown).splitlines() == [click.unstyle(line) for line in wrapped(findings, 120)]
 
 
