@@ -5,7 +5,7 @@ from importlib.util import find_spec
 
 __all__ = ["__version__", "build"]
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 
 
 def build() -> str:

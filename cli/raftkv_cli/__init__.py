@@ -3,7 +3,7 @@
 from importlib import import_module
 from importlib.util import find_spec
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 """Equals `raftkv.__version__` in a whole installation."""
 
 

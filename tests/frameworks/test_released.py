@@ -8,6 +8,7 @@ import torch
 from tests.frameworks.programs import Script, note
 from tests.frameworks.worlds import Job, trained
 from tests.surface.conftest import release  # noqa: F401  # a fixture
+from tests.surface.releases import RELEASES
 
 pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
 
@@ -34,9 +35,7 @@ def as_released(tree, framework, **options):
     programs.Script(**options).run(framework)
 
 
-@pytest.mark.parametrize(
-    "release", ["892d42ce", "ff922b17", "b22519f9", "83f9e9a4", "e53c2015", "ea45ba87", "bf498e7b"], indirect=True
-)
+@pytest.mark.parametrize("release", RELEASES[RELEASES.index("892d42ce") :], indirect=True)
 @pytest.mark.parametrize("framework", ["transformers", "lightning", "loop"])
 def test_a_checkpoint_of_a_release_resumes(release, framework, endpoints, tmp_path):  # noqa: F811
     job = Job(endpoints, tmp_path / "job", as_released, adam=True)
@@ -81,9 +80,7 @@ def two_models(total, tree=None):
     note("weights", [model.weight.tolist() for model in models.values()])
 
 
-@pytest.mark.parametrize(
-    "release", ["d2c8063", "892d42ce", "ff922b17", "b22519f9", "83f9e9a4", "e53c2015", "ea45ba87", "bf498e7b"], indirect=True
-)
+@pytest.mark.parametrize("release", RELEASES[RELEASES.index("d2c8063") :], indirect=True)
 def test_a_checkpoint_with_pickled_classes_resumes(release, endpoints, tmp_path):  # noqa: F811
     job = Job(endpoints, tmp_path / "job", two_models)
     job.run(total=2, tree=release)

@@ -7,11 +7,11 @@ import sys
 from functools import cache
 from pathlib import Path
 
-import pytest
-
-RELEASES = ("883f559", "6135a4e", "d2c8063", "892d42ce", "ff922b17", "b22519f9", "83f9e9a4", "e53c2015", "ea45ba87", "bf498e7b")
-UPGRADES = (*(pytest.param(each, marks=pytest.mark.exhaustive) for each in RELEASES[4:-2]), *RELEASES[-2:])
-"""The releases that run beside this version, in a cluster or a job."""
+RELEASES = (
+    *("883f559", "6135a4e", "d2c8063"),  # 0.1
+    *("892d42ce", "ff922b17", "b22519f9", "83f9e9a4", "e53c2015", "ea45ba87", "bf498e7b", "e6afda15"),  # 0.2 to 0.9
+)
+"""The data, backups and checkpoints of each must open. Interfaces and mixed clusters are tested with the last one alone."""
 ROOT = Path(__file__).parents[2]
 
 

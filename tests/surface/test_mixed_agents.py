@@ -10,7 +10,7 @@ from raftkv.pb.rendezvous import End
 from raftkv.round_end.compat import end_of
 from raftkv.testing.processes import Process
 from tests.harness.raftkv import RaftkvCluster
-from tests.surface.releases import RELEASES, ROOT, UPGRADES, environment_of
+from tests.surface.releases import RELEASES, ROOT, environment_of
 from tests.torch.agents import Agent, agents, wait_until
 
 WORK = 'mkdir failed 2>/dev/null && exit 3; echo "rank $RANK/$WORLD_SIZE after $RAFTKV_RESTARTS."'
@@ -18,7 +18,7 @@ WORK = 'mkdir failed 2>/dev/null && exit 3; echo "rank $RANK/$WORLD_SIZE after $
 
 @pytest.mark.torch
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("release", UPGRADES, indirect=True)
+@pytest.mark.parametrize("release", RELEASES[-1:], indirect=True)
 @pytest.mark.parametrize("names", ["ab", pytest.param("ba", marks=pytest.mark.exhaustive)])
 def test_they_exchange_their_ranks_restart_and_succeed(release, names, raftkv_node, tmp_path):
     def start(node, tree, workers):
