@@ -44,6 +44,7 @@ NATIVE = (
     "raftkv/server/replica/applier.py",
     "raftkv/server/replica/backend_quota.py",
     "raftkv/server/replica/flow_control.py",
+    "raftkv/server/replica/job_rules_marker.py",
     "raftkv/server/replica/leader/conf_change_queue.py",
     "raftkv/server/replica/leader/forwarded_proposals.py",
     "raftkv/server/replica/leader/pending_voters.py",

@@ -99,7 +99,7 @@ class Replica:
     def __init__(self, size: int) -> None:
         self.machine = StateMachine(Overlay(MemoryEngine()))
         finish(self.machine.load())
-        self.apply(set_job_rules=JobRules(version=rules.VERSION, max_jobs=rules.MAX_JOBS))
+        self.apply(set_job_rules_9=JobRules(version=rules.VERSION, max_jobs=rules.MAX_JOBS))
         self.size = size
         self.settings = JobSettings(min_nodes=size - 1, max_nodes=size, last_call_ms=30_000)
         for lease in range(1, size + 1):

@@ -33,7 +33,7 @@ def state_kind(phase: pb.Phase, outcome: pb.Outcome, *, paused: bool, has_nodes:
 
 
 def state_name(status: pb.JobStatus) -> str:
-    """Also for the status of a watch or of an earlier member, which has no `state`."""
+    """Also for the status of a watch, which has no `state`."""
     is_still = bool(status.standstill) or status.HasField("hang")
     has_nodes = bool(status.ready or status.awaited)
     return STATE_NAMES[state_kind(status.phase, status.outcome, paused=status.paused, has_nodes=has_nodes, is_still=is_still)]

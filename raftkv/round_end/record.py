@@ -1,6 +1,6 @@
 """Copies a record, and writes its row and its sentence. No record is changed in place.
 
-Members store the sentence, and released agents and scripts parse it. So other words need a new version of the jobs' rules.
+Members store the sentence, and scripts parse it. So other words need a new version of the jobs' rules.
 """
 
 from typing import Any
@@ -57,7 +57,7 @@ def sentence(end: End) -> str:
     if end.missing:
         text += f"; {_listed(list(end.missing), more=end.more_missing)} did not join again"
     if end.wait:
-        keeps_beginning = text.startswith("worker failed") and not end.limit.kind  # agents of 0.5 parse it
+        keeps_beginning = text.startswith("worker failed") and not end.limit.kind
         text = f"{'worker failed: ' if keeps_beginning else ''}{end.wait}; then {text}"
     if end.limit.kind:
         text = f"{limit_text(end.limit)}: {text}"

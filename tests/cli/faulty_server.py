@@ -15,7 +15,7 @@ from raftkv.server.storage.rocks import RocksEngine
 
 
 def wrong_version() -> None:
-    raftkv.__version__ = raftkv_cli.__version__ = "0.0.1"
+    raftkv.__version__ = raftkv_cli.__version__ = "0.9.1"
 
 
 def slow_disk() -> None:

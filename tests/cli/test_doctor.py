@@ -86,7 +86,7 @@ def test_faults_of_single_members_are_found(start_cluster: StartCluster) -> None
         cluster.wait_until(lambda node=node: len(node.caller.ask(rpc.MemberListRequest()).members) == 4, "all know the learner")  # type: ignore[misc]  # a loop variable kept
     code, findings = examine(endpoints=cluster.endpoints)
     assert code == 1
-    assert "0.0.1 on node2" in findings["versions"]["problem"]
+    assert "0.9.1 on node2" in findings["versions"]["problem"]
     assert findings["clock-skew"]["subject"] == "node3"
     assert 60.0 < float(findings["clock-skew"]["problem"].split()[3]) <= 90.0  # less the time until its response was read
     assert findings["slow-disk"]["subject"] == "node3"

@@ -24,7 +24,7 @@ def test_waits_end_with_their_round_and_unopened_objects_can_be_closed(monkeypat
 
 
 def test_runs_under_one_name_follow_each_other(monkeypatch):
-    assert run_script(monkeypatch, jobs.runs_under_one_name, seed=2).verdict == OK  # its members have the current rules
+    assert run_script(monkeypatch, jobs.runs_under_one_name, seed=2).verdict == OK
     monkeypatch.setattr("raftkv.server.state.jobs.runs.Run.includes", lambda *_: True)
     assert run_script(monkeypatch, jobs.runs_under_one_name, seed=2).verdict == VIOLATION
 

@@ -7,6 +7,8 @@ import sys
 from functools import cache
 from pathlib import Path
 
+from raftkv.embed.process import Process
+
 RELEASES = (
     *("883f559", "6135a4e", "d2c8063"),  # 0.1
     *("892d42ce", "ff922b17", "b22519f9", "83f9e9a4", "e53c2015", "ea45ba87", "bf498e7b", "e6afda15"),  # 0.2 to 0.9
@@ -18,6 +20,12 @@ ROOT = Path(__file__).parents[2]
 def environment_of(tree):
     """The environment in which `python -P` imports the packages of a source tree."""
     return os.environ | {"PYTHONPATH": os.pathsep.join(str(tree / part) for part in ("", "cli", "chaos", "jepsen_like"))}
+
+
+def process_of(tree, cluster, node):
+    """Runs a node of a cluster with the packages of a source tree."""
+    command = [sys.executable, "-P", "-m", "raftkv_cli.main", "serve", *cluster._command(node)[len(cluster.program) :]]
+    return Process(node.name, command, log=node.log, environment=environment_of(tree))
 
 
 def python(tree, *arguments):

@@ -5,7 +5,6 @@ import pickle
 import subprocess
 import sys
 
-from raftkv.server.state.jobs import rules
 from tests.campaigns import campaign
 from tests.server.state.jobs.reworded import reworded
 from tests.surface.releases import ROOT, environment_of
@@ -18,8 +17,7 @@ NEW_IN_UNICODE = "\U00011f50.\U0001fa77\U0001fae9"
 def test_random_logs_with_new_characters_have_equal_effects(tmp_path):
     logs = []
     for seed in range(campaign(3, 60)):
-        drawn = WidestLog(seed, rules.VERSION, followed=rules.VERSION)
-        drawn.set_rules(rules.VERSION)
+        drawn = WidestLog(seed)
         drawn.run(200)
         logs.append([reworded(entry, NEW_IN_UNICODE).data for entry in drawn.log.fed])
     (tmp_path / "logs").write_bytes(pickle.dumps(logs))

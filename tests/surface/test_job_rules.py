@@ -1,4 +1,4 @@
-"""Under each version of the rules that the last release knows, an entry of a job has the same effects on both versions."""
+"""An entry of a job has the same effects on this version and the last release, also in jobs that began under older rules."""
 
 import pickle
 
@@ -8,9 +8,10 @@ from raftkv.pb import rendezvous as pb
 from raftkv.pb.command import Command
 from raftkv.server.state.jobs import rules
 from tests.campaigns import campaign
+from tests.server.state.jobs.jobs import Recorder
 from tests.server.state.jobs.wide_log import WideLog
-from tests.surface.releases import RELEASES, ROOT, python
-from tests.surface.replay_jobs import limits
+from tests.surface.releases import ROOT, python
+from tests.surface.replay_jobs import engine_with, limits
 
 REPORTS = {"report", "preempt", "acknowledge_preemption", "announce", "hand_over"}
 
@@ -18,11 +19,11 @@ REPORTS = {"report", "preempt", "acknowledge_preemption", "announce", "hand_over
 class WidestLog(WideLog):
     """Adds several jobs, the reports of whole nodes, common shards, and worlds that grow and fail."""
 
-    def __init__(self, seed, version, followed):
-        """`version`: of the rules whose fields are drawn; `followed`: the highest one that the cluster gets."""
-        super().__init__(seed, max(1, version))
-        self.followed = followed
-        self.more.common_shards = version >= 4 and self.chance()
+    max_jobs = 2
+
+    def __init__(self, seed):
+        super().__init__(seed)
+        self.more.common_shards = self.chance()
         self.more.same_program = self.chance(0.1)
         self.settings.max_rounds_without_progress = self.rng.choice((0, 0, 3))
         self.settings.max_nodes = self.rng.choice((self.settings.max_nodes, 4))
@@ -31,11 +32,6 @@ class WidestLog(WideLog):
             self.settings.max_restarts = self.rng.choice((0, 1, 2))
             self.more.same_program = False
 
-    def set_rules(self, version):
-        if version := min(version, self.followed):
-            field = "set_job_rules" if version == 1 else f"set_job_rules_{version}"
-            self.log.apply(**{field: pb.JobRules(version=version, max_jobs=2)})
-
     def step(self):
         jobs = self.log.machine.rendezvous
         job = jobs.jobs.get(self.name)
@@ -43,6 +39,8 @@ class WidestLog(WideLog):
             self.name = self.rng.choice(("job", "second", "third"))
         elif surplus := jobs.surplus():
             self.log.apply(rendezvous_timeouts=pb.JobTimeouts(term=3, timers=[surplus[0]._asdict()]))
+        elif job is not None and job.nodes.awaited and self.chance(0.1):
+            self.log.apply(rejoin=pb.Rejoin(job=self.name, token=job.rounds.last_token, ranks=[self.rng.randrange(2)]))
         elif self.is_troubled and job is not None and job.rounds.token and self.chance(0.3):
             self.fail_world(job)
         elif self.is_troubled and job is not None and job.rounds.phase == pb.CLOSED and self.chance(0.8):
@@ -67,13 +65,13 @@ class WidestLog(WideLog):
 
     def change(self, **change):
         ((kind, request),) = change.items()
-        if kind == "join" and self.version >= 4:
+        if kind == "join":
             request.local_world_size = self.workers
-        if kind == "report" and request.kind == request.FATAL and self.version >= 7:
+        if kind == "report" and request.kind == request.FATAL:
             request.exit_code = self.rng.choice((0, 78, 78, 256))
         if kind == "join" and self.is_troubled:
             request.command, request.attempt.requeues = "7 a.py", len(self.log.fed) // 20
-        if self.version < 4 or kind not in REPORTS or self.chance(0.7):
+        if kind not in REPORTS or self.chance(0.7):
             super().change(**change)
             return
         if getattr(request, "workers", 0) and self.chance():
@@ -91,24 +89,48 @@ def commands_of(data):
     return {field.name for field, _ in command.ListFields()} | {command.rendezvous.WhichOneof("change")}
 
 
+def replay(tree, logs, folder):
+    """Returns the lines that replay_jobs.py prints, and the rows at the end of each log."""
+    (folder / "logs").write_bytes(pickle.dumps(logs))
+    lines = python(tree, ROOT / "tests/surface/replay_jobs.py", folder / "logs", folder / "rows").splitlines()
+    return lines, pickle.loads((folder / "rows").read_bytes())
+
+
+def under_rules(version, drawn):
+    """The entries of a log, with one that sets this version in place of its marker."""
+    first = Command(set_job_rules=pb.JobRules(version=version, max_jobs=drawn.max_jobs)).SerializeToString()
+    return [first, *(entry.data for entry in drawn.log.fed[1:])]
+
+
+def continued(drawn, rows):
+    """Draws further entries for these rows, with restarts. The first one is the marker."""
+    fed, drawn.log = drawn.log.fed, Recorder(engine_with(rows))
+    drawn.log.fed = list(fed)  # its length numbers the leases and requests
+    drawn.set_rules()
+    drawn.run(150)
+    return [data for entry in drawn.log.fed[len(fed) :] for data in [entry.data] + [None] * drawn.chance(0.05)]
+
+
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("release", RELEASES[-1:], indirect=True)
-@pytest.mark.parametrize("first_seed", range(0, campaign(1, 280), 10))
-def test_random_logs_give_equal_rows_responses_events_timers_and_notifications(release, first_seed, tmp_path, monkeypatch):
-    known = int(python(release, "-c", "from raftkv.server.state.jobs.rules import VERSION; print(VERSION)"))
+@pytest.mark.parametrize("first_seed", range(0, campaign(1, 600), 15))
+def test_random_logs_give_equal_rows_responses_events_timers_and_notifications(last_release, first_seed, tmp_path, monkeypatch):
+    """The release applies the beginning of each log by some version of the rules. This version starts from its rows."""
     for limit in limits():
         monkeypatch.setattr(*limit)
-    logs = []
-    for seed, version in enumerate([*range(known), *[known] * 2, *[rules.VERSION] * 4], start=first_seed):
-        drawn = WidestLog(seed, version, followed=min(version, known))
-        drawn.run(200)
-        logs.append([data for entry in drawn.log.fed for data in ([None] * drawn.chance(0.05)) + [entry.data]])
-    (tmp_path / "logs").write_bytes(pickle.dumps(logs))
+    draws = [WidestLog(first_seed + number) for number in range(15)]
+    for drawn in draws:
+        drawn.run(drawn.rng.randrange(20, 80))
+    beginnings = [under_rules(min(version, rules.VERSION), drawn) for version, drawn in enumerate(draws)]
+    earlier, stored = replay(last_release, beginnings, tmp_path)
+    logs = [continued(drawn, rows) for drawn, rows in zip(draws, stored, strict=True)]
 
-    old, new = (python(tree, ROOT / "tests/surface/replay_jobs.py", tmp_path / "logs").splitlines() for tree in (release, ROOT))
+    old, old_rows = replay(last_release, [[*first, *rest] for first, rest in zip(beginnings, logs, strict=True)], tmp_path)
+    new, new_rows = replay(ROOT, [[rows, *rest] for rows, rest in zip(stored, logs, strict=True)], tmp_path)
 
-    assert len(old) > 200 * len(logs)
-    assert next((line for line, other in zip(old, new, strict=True) if line != other), None) is None
+    assert len(new) == len(old) - len(earlier) > 150 * len(logs)
+    known = set(old)
+    assert next((line for line in new if line not in known), None) is None
+    assert new_rows == old_rows
     reached = set().union(*(commands_of(data) for entries in logs for data in entries if data))
     assert reached >= {
         "rejoin",

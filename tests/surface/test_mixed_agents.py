@@ -1,6 +1,5 @@
 """An agent of the last release and one of this version in one job."""
 
-import sys
 from contextlib import ExitStack
 
 import pytest
@@ -8,9 +7,8 @@ import pytest
 from raftkv.client import BlockingClient
 from raftkv.pb.rendezvous import End
 from raftkv.round_end.compat import end_of
-from raftkv.testing.processes import Process
 from tests.harness.raftkv import RaftkvCluster
-from tests.surface.releases import RELEASES, ROOT, environment_of
+from tests.surface.releases import ROOT, environment_of, process_of
 from tests.torch.agents import Agent, agents, wait_until
 
 WORK = 'mkdir failed 2>/dev/null && exit 3; echo "rank $RANK/$WORLD_SIZE after $RAFTKV_RESTARTS."'
@@ -18,9 +16,8 @@ WORK = 'mkdir failed 2>/dev/null && exit 3; echo "rank $RANK/$WORLD_SIZE after $
 
 @pytest.mark.torch
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("release", RELEASES[-1:], indirect=True)
 @pytest.mark.parametrize("names", ["ab", pytest.param("ba", marks=pytest.mark.exhaustive)])
-def test_they_exchange_their_ranks_restart_and_succeed(release, names, raftkv_node, tmp_path):
+def test_they_exchange_their_ranks_restart_and_succeed(last_release, names, raftkv_node, tmp_path):
     def start(node, tree, workers):
         arguments = [
             "--nnodes=2",
@@ -32,7 +29,7 @@ def test_they_exchange_their_ranks_restart_and_succeed(release, names, raftkv_no
         arguments += [f"--rdzv-endpoint={raftkv_node.nodes[0].endpoint}", f"--rdzv-conf=node={node}"]
         return Agent(node, [*arguments, "--no-python", "sh", "-c", WORK], folder=tmp_path, environment=environment_of(tree))
 
-    both = start(names[0], release, 1), start(names[1], ROOT, 2)
+    both = start(names[0], last_release, 1), start(names[1], ROOT, 2)
     with agents(*both):
         assert [each.wait() for each in both] == [0, 0]
         assert sorted(rank for each in both for rank in each.said(r"rank (\S+) after 1\.")) == ["0/3", "1/3", "2/3"]
@@ -57,21 +54,19 @@ while not os.path.exists("end"):
 @pytest.mark.torch
 @pytest.mark.exhaustive
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", RELEASES[-1:], indirect=True)
 @pytest.mark.parametrize("old", ["member", "a b", "a", "member b"])
-def test_they_pass_a_crash_a_hang_a_death_and_a_notice(release, old, tmp_path):
+def test_they_pass_a_crash_a_hang_a_death_and_a_notice(last_release, old, tmp_path):
     """`old`: the processes of the last release."""
     (tmp_path / "faults.py").write_text(FAULTS)
     cluster = RaftkvCluster(tmp_path / "cluster", size=1)
     (member,) = cluster.nodes
     if "member" in old.split():
-        command = [sys.executable, "-P", "-m", "raftkv_cli.main", "serve", *cluster._command(member)[len(cluster.program) :]]
-        member.process = Process(member.name, command, log=member.log, environment=environment_of(release))
+        member.process = process_of(last_release, cluster, member)
 
     def start(node, *, is_new=False):
         arguments = ["--nnodes=2", "--max-restarts=3", "--rdzv-backend=raftkv", "--rdzv-id=mixed"]
         arguments += [f"--rdzv-endpoint={member.endpoint}", f"--rdzv-conf=node={node},requeue_exit_code=75", "faults.py"]
-        tree = release if node in old.split() and not is_new else ROOT
+        tree = last_release if node in old.split() and not is_new else ROOT
         agent = Agent(node, arguments, folder=tmp_path, environment=environment_of(tree))
         stack.enter_context(agents(agent))
         return agent

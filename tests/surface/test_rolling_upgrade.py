@@ -1,7 +1,6 @@
 """A cluster of the last release is upgraded member by member, with authentication, under writes, retries, leases, a watch and a job."""
 
 import asyncio
-import sys
 from contextlib import suppress
 from itertools import count
 
@@ -13,10 +12,9 @@ from raftkv.errors import AnswerNotKeptError, Code, LeaseNotFoundError, UserEmpt
 from raftkv.pb import rpc
 from raftkv.pb.rendezvous import JobSettings
 from raftkv.pb.update import Change, UpdateRequest
-from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.calls import Failure
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
-from tests.surface.releases import RELEASES, environment_of, python
+from tests.surface.releases import process_of, python
 
 ROOT_USER = {"user": "root", "password": "secret", "timeout": 120}
 OPTIONS = {"snapshot-count": "40", "snapshot-catchup-entries": "20", "bcrypt-cost": "4", "corrupt-check-time": "1s"}
@@ -148,7 +146,7 @@ async def lead(nodes, root, node):
             await root.once(other, rpc.MoveLeaderRequest(targetID=target))
 
 
-async def upgrade(cluster, load, upgraded, *, release_acknowledges):
+async def upgrade(cluster, load, upgraded):
     """While versions are mixed, each of them leads in turn."""
     nodes, root = cluster.nodes, RootCaller()
     for node in nodes:
@@ -163,22 +161,18 @@ async def upgrade(cluster, load, upgraded, *, release_acknowledges):
             await administer(nodes, root)
             await load.progress()
             await load.client.call(UPDATE, LARGE_UPDATE)
-            if node is not nodes[-1] and not release_acknowledges:
-                assert await load.members_that_keep_an_acknowledged_response() == 3
     while kept := await load.members_that_keep_an_acknowledged_response():
         assert kept == 3
         await load.progress()
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", RELEASES[-1:], indirect=True)
-async def test_a_rolling_upgrade_under_load_loses_nothing(release, tmp_path):
-    assert python(release, "-c", "import raftkv; print(raftkv.__file__)").startswith(str(release))
+async def test_a_rolling_upgrade_under_load_loses_nothing(last_release, tmp_path):
+    assert python(last_release, "-c", "import raftkv; print(raftkv.__file__)").startswith(str(last_release))
     cluster = RaftkvCluster(tmp_path, size=3, options=OPTIONS)
     upgraded = {node: node.process for node in cluster.nodes}
     for node in cluster.nodes:
-        command = [sys.executable, "-P", "-m", "raftkv_cli.main", "serve", *cluster._command(node)[len(cluster.program) :]]
-        node.process = Process(node.name, command, log=node.log, environment=environment_of(release))
+        node.process = process_of(last_release, cluster, node)
     with cluster:
         async with Client(cluster.endpoints, timeout=120) as client:
             revision = (await client.put("/large", "x" * 20_000)).header.revision
@@ -199,7 +193,7 @@ async def test_a_rolling_upgrade_under_load_loses_nothing(release, tmp_path):
             async with asyncio.TaskGroup() as tasks:
                 watch = tasks.create_task(load.watch(revision))
                 parts = [tasks.create_task(part()) for part in (load.transact, load.add, load.let_leases_expire)]
-                await upgrade(cluster, load, upgraded, release_acknowledges=not release.name.startswith("ff922b17"))
+                await upgrade(cluster, load, upgraded)
                 load.running = False
                 await asyncio.wait(parts)
                 while len(load.events) < len(load.revisions):  # noqa: ASYNC110 (as above)

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from raftkv import __version__
 from raftkv.errors import PeerError
 from raftkv.server.peer.framing import pack
 from raftkv.server.peer.greeting import LocalNode
@@ -34,7 +35,7 @@ class Node:
                 cert_file=pair.cert, key_file=pair.key, trusted_ca_file=ca.cert, client_cert_auth=True, flags="peer-", **rules
             )
             server, client = ServerTLS(settings), ClientTLS(settings)
-        self.peers = TcpTransport(LocalNode(99, node_id, "0"), tasks, server_tls=server, client_tls=client)
+        self.peers = TcpTransport(LocalNode(99, node_id, __version__), tasks, server_tls=server, client_tls=client)
 
     async def listen(self) -> None:
         self.port = await self.peers.listen("127.0.0.1", 0, self.inbox, secure=self.secure)

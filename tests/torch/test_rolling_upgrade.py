@@ -1,17 +1,14 @@
-"""A job under the torchrun of a release, and one of this version, train while their cluster is upgraded from that release."""
+"""A job under the torchrun of the last release, and one of this version, train while their cluster is upgraded from that release."""
 
-import sys
 from pathlib import Path
 
 import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.pb import rpc
-from raftkv.server.state.jobs import rules
-from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
-from tests.surface.conftest import release  # noqa: F401  # a fixture
-from tests.surface.releases import ROOT, environment_of
+from tests.surface.conftest import last_release  # noqa: F401  # a fixture
+from tests.surface.releases import ROOT, environment_of, process_of
 from tests.torch.agents import Agent, agents, wait_until
 
 PROGRAM = Path(__file__).parent / "programs/until_notice.py"
@@ -30,30 +27,22 @@ def wait_for_checkpoints(job, agent):
 
 @pytest.mark.exhaustive
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    ("release", "its_rules"),
-    [("892d42ce", 2), ("ff922b17", 4), ("b22519f9", 5), ("83f9e9a4", 6), ("e53c2015", 7), ("ea45ba87", 8), ("bf498e7b", 9)],
-    indirect=["release"],
-)
-def test_jobs_of_both_versions_keep_their_processes_and_checkpoints(release, its_rules, tmp_path):  # noqa: F811
-    cluster, trees = RaftkvCluster(tmp_path, size=3), {"old": release, "new": ROOT}
+def test_jobs_of_both_versions_keep_their_processes_and_checkpoints(last_release, tmp_path):  # noqa: F811
+    cluster, trees = RaftkvCluster(tmp_path, size=3), {"old": last_release, "new": ROOT}
     upgraded = {node: node.process for node in cluster.nodes}
     for node in cluster.nodes:
-        command = [sys.executable, "-P", "-m", "raftkv_cli.main", "serve", *cluster._command(node)[len(cluster.program) :]]
-        node.process = Process(node.name, command, log=node.log, environment=environment_of(release))
+        node.process = process_of(last_release, cluster, node)
     with cluster, BlockingClient(cluster.endpoints, timeout=60) as client:
         jobs = {client.rendezvous(name): torchrun(name, tree, cluster, tmp_path) for name, tree in trees.items()}
         with agents(*jobs.values()):
             for node in cluster.nodes:
                 for job, agent in jobs.items():
                     wait_for_checkpoints(job, agent)
-                    assert job.status().rules == its_rules
                 assert node.process.terminate() == 0
                 node.process = upgraded[node]
                 node.start()
                 cluster.wait_ready()
             for job, agent in jobs.items():
-                wait_until(lambda job=job: job.status().rules == rules.VERSION, agent)
                 wait_for_checkpoints(job, agent)
                 assert job.steps().workers == 2
                 job.preempt()

@@ -87,8 +87,6 @@ class Knobs:
     probes: bool = False
     leader_priorities: tuple[int, ...] = (0,)
     """Of the machines in turn. They need `probes`."""
-    knows_job_rules: bool = True
-    """False: it reports that it lacks the newest commands, as the last release does, so jobs keep that release's rules."""
     max_pending: int = 20_000
     """Of writes, of reads, and of entries that are committed but not applied."""
     watch_backlog_bytes: int = 256 * 1024 * 1024
@@ -254,9 +252,8 @@ def draw_setup(
         knobs = replace(knobs, watch_backlog_bytes=rng.choice((knobs.watch_backlog_bytes, 2000)))
     if workload == API:
         knobs, newer, traffic = _with_features(knobs, rng), _with_features(newer, rng), replace(traffic, think_s=0.05)
-        knobs = replace(knobs, knows_job_rules=rng.random() < 0.75)
     if workload == CLIENT:
-        knobs, thresholds = replace(knobs, knows_job_rules=rng.random() < 0.75), thresholds | draw_script_thresholds(rng)
+        thresholds |= draw_script_thresholds(rng)
     connected = needs_connections(schedule) or (workload == LOAD and rng.random() < 0.7)
     if connected:  # else a report of a lost connection can overtake the keepalives before it, which TCP rules out
         traffic = replace(traffic, bound_leaseholders=Random(f"raftkv-chaos connections {seed}").randint(0, 2))

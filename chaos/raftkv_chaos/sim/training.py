@@ -85,8 +85,6 @@ async def drill(clients: Sequence[SimClient], training_traffic: TrainingTraffic,
         group.calm = True
     if len(groups) > max(2, training_traffic.min_replicas):
         groups.pop().stays_dead = True
-    if _keeps_legacy_rules(cluster):
-        trainers = []
     if len(groups) >= training_traffic.min_replicas:
         await _drill_groups(groups, cluster)
     for group in groups:
@@ -157,13 +155,6 @@ async def _drill_trainers(trainers: Sequence[Trainer], traffic: TrainingTraffic,
     await asyncio.sleep(members[0].rng.uniform(0.0, 1.0))  # any moment of a step
     members[0].give_notice()
     await _until(lambda: all(each.stopped_in == world[0] for each in members), lambda: f"not all have stopped: {statuses()}")
-
-
-def _keeps_legacy_rules(cluster: SimCluster) -> bool:
-    """Whether a member was lost before it could report that it knows the rules of jobs, for which simulated workers wait."""
-    running = cluster.running()
-    absent = {member.ID for member in cluster.known_members()} - {machine.member_id for machine in running}
-    return bool(absent) and not any(machine.state.rendezvous.rules.version for machine in running)
 
 
 async def _until(condition: Callable[[], bool], failure: Callable[[], str]) -> None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from raftkv.clock import unix_time
-from raftkv.errors import JobNotFoundError, RaftKVError, RoundOverError, UnimplementedError
+from raftkv.errors import JobNotFoundError, RaftKVError, RoundOverError
 from raftkv.job_account import listed, printable, state_name
 from raftkv.membership import loss_warning
 from raftkv.pb import rendezvous as pb
@@ -37,7 +37,7 @@ NO_HEARTBEATS = (
 NO_OWN_WORK = (
     "Note: the workers report no work_seconds, so ranks that wait for each other get equal scores. Use `raftkv job profile {}`"
 )
-NO_STACKS = "no stacks from {}: a node answers while its torchrun runs, with raftkv 0.5 or later and diagnosis=cluster"
+NO_STACKS = "no stacks from {}: a node answers while its torchrun runs, with diagnosis=cluster"
 NO_WORLD = "job {0} has no running world, so it got no notice. `raftkv job show {0}` shows its state"
 SUCCEEDED = (
     "job {} has succeeded, so it stays closed. Another run needs another name. If it has ended too early, add --succeeded"
@@ -98,10 +98,8 @@ def show(cli: CliContext, /, *, name: str) -> None:
             await _warn_about_members(cli, client)
         rendezvous = client.rendezvous(name)
         standing = await _existing(client, name)
-        steps, history = None, None
-        with suppress(UnimplementedError):  # a node of an earlier version
-            steps = await rendezvous.steps()
-            history = await rendezvous.history()
+        steps = await rendezvous.steps()
+        history = await rendezvous.history()
         return JobDetails(standing, await rendezvous.world(), steps, history)
 
     details = cli.call(fetch)
@@ -282,7 +280,7 @@ def preempt(cli: CliContext, /, *, name: str, node: str, reason: str) -> None:
 
     status = cli.call(give_notice)
     _show(cli, JobDetails(status))
-    if status.rules and not status.stoppable:
+    if not status.stoppable:
         echo(NOT_STOPPABLE.format(name), err=True)
 
 

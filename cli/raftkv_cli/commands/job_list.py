@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from raftkv.clock import unix_time
-from raftkv.errors import JobInUseError, JobNotFoundError, PermissionDeniedError, UnimplementedError
+from raftkv.errors import JobInUseError, JobNotFoundError, PermissionDeniedError
 from raftkv.job_account import STATE_NAMES, state_name
 from raftkv.pb import rendezvous as pb
 from raftkv_cli.cli_context import CliContext, with_cli_context
@@ -73,10 +73,7 @@ def job_list(cli: CliContext, /, **filters: Any) -> None:
 
     async def fetch(client: "Client") -> JobList:
         jobs = pb.ListResponse(jobs=[job for job in await client.jobs() if Filter(**filters).matches(job)])
-        try:
-            steps = {each.job: each for each in await client.steps()}
-        except UnimplementedError:  # a node of an earlier version
-            steps = {}
+        steps = {each.job: each for each in await client.steps()}
         return JobList(jobs, steps, for_people=sys.stdout.isatty())
 
     cli.show(cli.call(fetch))
@@ -173,7 +170,4 @@ def machines(cli: CliContext, /) -> None:
     """
     from raftkv.client.jobs.calls import MACHINES
 
-    try:
-        cli.show(MachineList(cli.call(lambda client: client.call(MACHINES, pb.MachinesRequest()))))
-    except UnimplementedError:
-        raise click.ClickException("this command needs members with raftkv 0.7 or later") from None
+    cli.show(MachineList(cli.call(lambda client: client.call(MACHINES, pb.MachinesRequest()))))

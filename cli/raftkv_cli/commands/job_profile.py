@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 ANSWER_S = 10.0
 MAX_LINES = 8
 NO_SAMPLES = (
-    "no samples from {}: a node answers while its workers run and have imported torch, with raftkv 0.7 or later and "
-    "diagnosis=cluster. A restart or another sampling ends this one. `raftkv job stacks` shows a worker that stands still"
+    "no samples from {}: a node answers while its workers run and have imported torch, with diagnosis=cluster. "
+    "A restart or another sampling ends this one. `raftkv job stacks` shows a worker that stands still"
 )
 
 

@@ -9,7 +9,6 @@ be read, `unread` has the reasons, so that unchecked parts do not count as healt
 """
 
 import asyncio
-import re
 import socket
 import ssl
 from collections.abc import Iterator, Mapping, Sequence
@@ -174,9 +173,8 @@ async def _with_hashes(cli: CliContext, members: list[MemberFacts]) -> list[Memb
 
 
 def _serves_hashes(facts: MemberFacts) -> bool:
-    """Learners of etcd, and of raftkv before 0.7, reject the call."""
-    version = "" if facts.metrics is None else facts.metrics.label("raftkv_version", "version")
-    return not facts.is_learner or [int(number) for number in re.findall(r"\d+", version)] >= [0, 7]
+    """Learners of etcd reject the call."""
+    return not facts.is_learner or (facts.metrics is not None and bool(facts.metrics.label("raftkv_version", "version")))
 
 
 def _without(facts: MemberFacts, what: str, error: Exception) -> MemberFacts:

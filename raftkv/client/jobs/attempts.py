@@ -43,7 +43,7 @@ class AgentStart(NamedTuple):
 
     @classmethod
     def of_this_worker(cls) -> Self | None:
-        """None: unknown, as under an agent of 0.8 or another launcher."""
+        """None: unknown, as under another launcher."""
         try:
             return cls(*map(int, os.environ.get(AGENT_START, "").split(",")[: len(cls._fields)]))
         except (ValueError, TypeError):

@@ -122,7 +122,7 @@ class BlockingHandover(BlockingBlock[Handover]):
 
     @property
     def supported(self) -> bool:
-        """False once it is known that the cluster has members of an earlier version."""
+        """Always true: every cluster that a node can join supports handovers."""
         return self._inner.supported
 
 

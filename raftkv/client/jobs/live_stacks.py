@@ -15,7 +15,7 @@ from raftkv.client import Client, Participant
 from raftkv.client.jobs.calls import change
 from raftkv.client.jobs.config import PREFIX
 from raftkv.client.jobs.stacks import merge_stacks
-from raftkv.errors import RaftKVError, RoundOverError, UnimplementedError
+from raftkv.errors import RaftKVError
 from raftkv.pb import rendezvous as pb
 
 TTL_S = 10
@@ -45,10 +45,7 @@ async def collect_answers(
     async with client.lease(TTL_S) as lease, client.watch(_answers(job, lease.id), prefix=True) as watch:
         await client.put(_request(job, lease.id), _json(options), lease=lease.id)
         request = pb.ReportRequest(job=job, node=min(nodes), kind=pb.ReportRequest.STACKS, stacks_lease=lease.id)
-        try:
-            await client.call(change("Report"), request)
-        except RoundOverError:  # earlier rules take it for the report of a world
-            raise UnimplementedError("raftkv: stacks need all members of the cluster to be upgraded") from None
+        await client.call(change("Report"), request)
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 async for batch in watch:
@@ -83,7 +80,7 @@ async def answer_requests(client: Client, node: Participant, stacks: Reader) -> 
 async def _options(client: Client, job: str, lease: int) -> pb.StacksRequest:
     request = pb.StacksRequest()
     with suppress(RaftKVError, ValueError, json_format.ParseError):
-        for options in (await client.range(_request(job, lease), timeout=TTL_S)).kvs:  # requesters of 0.6 have none
+        for options in (await client.range(_request(job, lease), timeout=TTL_S)).kvs:  # none if the requester has given up
             json_format.Parse(options.value, request, ignore_unknown_fields=True)
     return request
 

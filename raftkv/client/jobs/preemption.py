@@ -290,7 +290,7 @@ class Preemption:
         elif standing.HasField("preemption"):
             if self._vote is None:
                 self._follow(standing.preemption)
-        elif standing.rules and not standing.stoppable and standing.rank == self._about.worker == 0:
+        elif not standing.stoppable and standing.rank == self._about.worker == 0:
             self._announce()
         self._updated.set()
 

@@ -54,6 +54,7 @@ def replica_settings(config: ServerConfig, identity: Identity) -> ReplicaSetting
         max_response_bytes=config.max_response_bytes,
         strict_reconfig=config.strict_reconfig_check,
         max_learners=config.max_learners,
+        max_jobs=config.max_jobs,
         slow_request_s=config.seconds("warning_unary_request_duration"),
         slow_apply_s=config.seconds("warning_apply_duration"),
     )

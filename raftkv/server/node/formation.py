@@ -58,14 +58,14 @@ class ReportedCluster(NamedTuple):
     members: Sequence[Member]
     """If no member has client URLs, the queried one has no data either, or the cluster has no leader yet."""
     token_hash: int
-    """Of the queried member's --initial-cluster-token; 0 if its version does not report it."""
+    """Of the queried member's --initial-cluster-token."""
 
     def has_other_token(self, token: str, cluster_id: int) -> bool:
         """Whether a node with this token, whose flags give `cluster_id`, belongs to another cluster. Members that were added or
         restored may run with any token, so ids that were computed from `token` count, too.
         """
         return (
-            self.token_hash not in {0, token_hash(token)}
+            self.token_hash != token_hash(token)
             and self.cluster_id != cluster_id
             and all(member_id(member.peerURLs, token) != member.ID for member in self.members)
         )

@@ -1,6 +1,6 @@
 """Determines the node's identity: from its data, or by creating or joining a cluster."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from urllib.parse import urlsplit
 
 import structlog
@@ -12,7 +12,7 @@ from raftkv.server.node.addresses import check_peer_urls
 from raftkv.server.node.client_server import check_ports
 from raftkv.server.node.component_settings import ensure_certificate
 from raftkv.server.node.formation import find_by_peer_urls, find_existing_cluster
-from raftkv.server.peer.discovery import discover_cluster
+from raftkv.server.peer.discovery import check_versions, discover_cluster
 from raftkv.server.replica.bootstrap import (
     bootstrap_cluster,
     cluster_id,
@@ -104,6 +104,13 @@ def warn_about_peer_urls(config: ServerConfig, own: Member) -> None:
             settings=",".join(sorted(urls)),
             to_change=f"raftkv member update {own.ID:x} --peer-urls={','.join(sorted(urls))}",
         )
+
+
+async def check_peers(config: ServerConfig, others: Iterable[Member]) -> None:
+    """Raises ConfigError beside a member that is too old. Call it before the replica starts, which could stop such a member."""
+    settings = ensure_certificate(config.peer_tls, config)
+    urls = [member.peerURLs[0] for member in others if member.peerURLs]
+    await check_versions(urls, ClientTLS(settings).context if settings else None, config.election_timeout / 1000)
 
 
 async def join(engine: Engine, config: ServerConfig) -> Identity:

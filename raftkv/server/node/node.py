@@ -56,9 +56,7 @@ class Node:
         self.quota_limiter = QuotaLimiter(replica.machine.quotas, clock.now)
         self.probes = PeerProber(replica, clock, unix_time, __version__)
         self.leases = PrimaryLessor(replica, clock, loop, LeaseSettings(election_timeout_s=config.election_timeout / 1000))
-        self.jobs = JobTimers(
-            replica, clock, loop, unix_time, max_jobs=config.max_jobs, is_disconnected=self.leases.is_disconnected
-        )
+        self.jobs = JobTimers(replica, clock, loop, unix_time, is_disconnected=self.leases.is_disconnected)
         replica.machine.rendezvous.on_dropped = _log_dropped_job
         self.lighthouse = QuorumCoordinator(replica, clock, loop, unix_time)
         self.pending_quorum_calls = PendingQuorumCalls(replica, clock, loop)

@@ -28,7 +28,7 @@ from raftkv.server.node import systemd
 from raftkv.server.node.addresses import listening_urls, with_reachable_urls
 from raftkv.server.node.client_server import ClientServer, listening_on
 from raftkv.server.node.component_settings import raft_config
-from raftkv.server.node.identity import load_or_create_identity, warn_about_peer_urls
+from raftkv.server.node.identity import check_peers, load_or_create_identity, warn_about_peer_urls
 from raftkv.server.node.node import Node
 from raftkv.server.node.removal import record_instance, set_data_aside
 from raftkv.server.node.root_user import read_root_password, require_authentication, until_protected
@@ -149,6 +149,7 @@ class _Process:
             raise RemovedMemberError(identity.node_id)
         if (own := components.machine.members.get(identity.node_id)) is not None:
             warn_about_peer_urls(config, own)
+        await check_peers(config, [member for member in components.machine.members.values() if member is not own])
         async with asyncio.TaskGroup() as tasks:
             node = Node(config, identity, components, engine, tasks)
             clients = ClientServer(node, config, self._recorder)

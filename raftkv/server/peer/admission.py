@@ -23,7 +23,7 @@ from raftkv.server.peer.address import Address
 from raftkv.server.peer.dialling import Dialler
 from raftkv.server.peer.directory_ids import REMEDY, DirectoryIds
 from raftkv.server.peer.discovery import request_members
-from raftkv.server.peer.greeting import HELLO_TIMEOUT_S, PROTOCOL, LocalNode
+from raftkv.server.peer.greeting import HELLO_TIMEOUT_S, PROTOCOL, LocalNode, version_refusal
 from raftkv.tls import ServerTLS
 from raftkv.tls.log_throttle import LogThrottle
 from raftkv.tls.names import certificate_hosts, valid_for
@@ -75,7 +75,8 @@ class Admission:
             return f"peer protocol {hello.protocol} is not supported, only {PROTOCOL}"
         if hello.purpose == pb.Hello.JOIN:  # a joining node does not know its id yet
             return self._bad_certificate(transport, None)
-        return self._mismatch(hello) or self._unknown(hello.source, transport) or self._other_history(hello)
+        stranger = self._mismatch(hello) or self._unknown(hello.source, transport)
+        return stranger or self._other_history(hello) or version_refusal(hello)
 
     def addresses(self, known: Mapping[int, str]) -> dict[int, str]:
         """The peer URLs to connect to: `known`, with the members and changes that only other members know."""

@@ -4,8 +4,7 @@ The ids of a cluster and of its first members follow from the flags. So members 
 others are down, form a second cluster with the same ids, and Raft would merge two logs that only look alike. Therefore each data
 directory has a random id. Members record each other's, pass them on in every Hello, and reject a member whose id has changed.
 
-The ids are not in the log: the second cluster must be recognized before it has committed anything. Earlier versions send no ids and
-are accepted, so a cluster gets them during a rolling upgrade.
+The ids are not in the log: the second cluster must be recognized before it has committed anything.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping

@@ -12,6 +12,7 @@ Members may lag or not have started yet, so the node retries for a while.
 import asyncio
 import ssl
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -23,7 +24,7 @@ from raftkv.pb.rpc import Member
 from raftkv.server.peer.address import Address
 from raftkv.server.peer.dialling import connect, open_streams
 from raftkv.server.peer.framing import pack
-from raftkv.server.peer.greeting import PROTOCOL, read_frame, read_welcome
+from raftkv.server.peer.greeting import PROTOCOL, read_frame, read_welcome, version_refusal
 
 ANSWER_TIMEOUT_S = 5.0
 ROUNDS = 10
@@ -67,15 +68,35 @@ async def discover_cluster(
 
 
 async def fetch_members(url: str, tls: Callable[[], ssl.SSLContext] | None) -> tuple[pb.Hello, list[Member]]:
-    """The Hello of the node at a peer URL, and the members that it knows. Raises OSError, PeerError."""
+    """The Hello of the node at a peer URL, and the members that it knows.
+
+    Raises:
+        OSError, EOFError, PeerError: the node does not respond.
+        ConfigError: its version is too old.
+    """
     address = Address.of(url)
     context = tls() if tls is not None and address.secure else None
     reader, writer = await open_streams(partial(connect, address, context))
     try:
         hello, members, _ = await request_members(reader, writer)
-        return hello, members
     finally:
         writer.close()
+    if reason := version_refusal(hello):
+        raise ConfigError(f"{url}: {reason}")
+    return hello, members
+
+
+async def check_versions(urls: Sequence[str], tls: Callable[[], ssl.SSLContext] | None, timeout_s: float) -> None:
+    """Raises ConfigError if a node that responds in time is too old. One that responds later is rejected when it connects."""
+
+    async def check(url: str) -> None:
+        with suppress(OSError, ValueError, EOFError, PeerError):  # TimeoutError is an OSError
+            async with asyncio.timeout(timeout_s):
+                await fetch_members(url, tls)
+
+    async with asyncio.TaskGroup() as tasks:
+        for url in urls:
+            tasks.create_task(check(url))
 
 
 async def request_members(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> tuple[pb.Hello, list[Member], int]:

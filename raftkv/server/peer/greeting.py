@@ -1,6 +1,7 @@
 """The beginning of every connection between nodes: both sides send a Hello (proto/raftkv/raft.proto) within a deadline."""
 
 import asyncio
+import re
 import socket
 from dataclasses import dataclass
 
@@ -11,6 +12,8 @@ from raftkv.pb import raft as pb
 
 PROTOCOL = 1
 """The protocol version. Peers with another version are rejected."""
+OLDEST_PEER = (0, 9)
+"""The last release. Members of earlier ones are rejected, because they may lack commands or job rules that this version relies on."""
 HELLO_TIMEOUT_S = 5.0
 """For the connection with its TLS handshake, and again for the Hello of the other side."""
 MAX_HELLO_BYTES = 16 * 1024
@@ -32,6 +35,17 @@ class LocalNode:
     version: str
     token_hash: int = 0
     """Of --initial-cluster-token."""
+
+
+def version_refusal(hello: pb.Hello) -> str:
+    """Why the sender's version cannot be in one cluster with this one; empty if it can."""
+    if tuple(int(number) for number in re.findall(r"[0-9]{1,9}", hello.version)) >= OLDEST_PEER:
+        return ""
+    oldest = ".".join(map(str, OLDEST_PEER))
+    return (
+        f"member {hello.source:x} runs raftkv {hello.version[:32]}, but later releases work only beside {oldest} or newer: "
+        f"upgrade all older members to {oldest} first"
+    )
 
 
 def tune(transport: asyncio.BaseTransport) -> None:

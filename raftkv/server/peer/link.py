@@ -20,7 +20,7 @@ from raftkv.pb import raft as pb
 from raftkv.server.peer.codec import MalformedFrameError
 from raftkv.server.peer.dialling import Dialler, PeerNotListeningError
 from raftkv.server.peer.framing import MAX_FRAME_BYTES, Deframer, pack
-from raftkv.server.peer.greeting import HELLO_TIMEOUT_S, MAX_HELLO_BYTES
+from raftkv.server.peer.greeting import HELLO_TIMEOUT_S, MAX_HELLO_BYTES, version_refusal
 from raftkv.server.peer.transport import SEND_WINDOW_BYTES, TransportHandler
 from raftkv.tls.log_throttle import LogThrottle
 
@@ -166,6 +166,8 @@ class Link:
             self._owner.receiver.removed_from_cluster()
         if answer.refusal:
             raise PeerError(f"it rejects this node: {answer.refusal}")
+        if reason := version_refusal(answer):
+            raise PeerError(reason)
 
     def _warn(self, reason: str) -> None:
         if self._owner.log_throttle.allows(f"{self.url}: {reason}"):
@@ -228,7 +230,7 @@ class _Outbound(asyncio.Protocol):
         try:
             for frame in self._deframer.feed(data)[:1]:
                 answer = pb.Hello.FromString(frame)
-                self.welcome = not answer.refusal
+                self.welcome = not (answer.refusal or version_refusal(answer))
                 self._answer.set_result(answer)
         except (MalformedFrameError, DecodeError) as error:
             self._answer.set_exception(PeerError(f"malformed response from a peer: {error}"))

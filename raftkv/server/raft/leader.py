@@ -61,9 +61,9 @@ class Leader:
             ReadIndex: self._on_read_index,
         }
 
-    def start(self) -> None:
+    def start(self, data: bytes) -> None:
         """Appends the entry that commits the term, which also announces the leader."""
-        self._append([(EntryKind.NORMAL, b"")], 0)
+        self._append([(EntryKind.NORMAL, data)], len(data))
 
     # --- time ------------------------------------------------------------------------------------------------------
 

@@ -70,6 +70,7 @@ class Raft:
         self._persistence = Persistence(self._node, hard_state)
         self._role: RoleBehaviour = Follower(self._node, self)
         self._reported = self._soft_state()
+        self._first_entry = b""
 
     def _membership_history(self, membership: Membership) -> MembershipHistory:
         memberships = MembershipHistory(self._log.applied, membership)
@@ -124,6 +125,10 @@ class Raft:
         assert isinstance(role, Leader), "a follower does not know the end of the log"
         role.append_urgent(data)
         return self._node.term
+
+    def begin_terms_with(self, data: bytes) -> None:
+        """Sets the data of the first entry of each later term in which this node leads. No proposal can precede that entry."""
+        self._first_entry = data
 
     def read_index(self, context: bytes) -> None:
         """Requests a read index. `Ready.reads` returns it, or `Ready.dropped_reads` returns `context`.
@@ -400,7 +405,7 @@ class Raft:
         assert self._node.vote == self._node.node_id, "only a candidate can win"
         leader = Leader(self._node, self)
         self._change_role(leader, self._node.node_id)
-        leader.start()
+        leader.start(self._first_entry)
 
     def _change_role(self, role: RoleBehaviour, leader_id: int) -> None:
         self._role.on_exit()

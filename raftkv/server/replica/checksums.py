@@ -67,7 +67,7 @@ class Checksums:
         return found
 
     async def of_other_tables(self) -> dict[int, tuple[int, ...]]:
-        """The checksums of HASHED_TABLES, of all members that respond with them. Versions before 0.5 do not."""
+        """The checksums of HASHED_TABLES, of all members that respond with them."""
         responses = await self._request_all(PeerMethod.HASH_TABLES, self._replica.last_index)
         return {
             member: _tables_response.unpack(response)

@@ -6,6 +6,7 @@ from random import Random
 from raftkv.clock import Clock
 from raftkv.server.raft.config import Config
 from raftkv.server.raft.raft import Raft
+from raftkv.server.state.jobs.rules import MAX_JOBS
 from raftkv.server.state.machine import StateMachine
 from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.engine import Engine
@@ -43,6 +44,7 @@ class ReplicaSettings:
     strict_reconfig: bool = True
     """Reject membership changes that would leave the cluster without a quorum."""
     max_learners: int = 1
+    max_jobs: int = MAX_JOBS
     slow_request_s: float = 0.3
     """Slower requests are logged with their stages."""
     slow_apply_s: float = 0.1

@@ -1,16 +1,15 @@
 """Which commands of the log the other members know.
 
-A member of an earlier version stops at a command that it does not know. So a command that was added after a release is proposed only if
-every member has reported that it knows it; until then, the proposer needs another way. A report holds until the connection to its member
-is lost, because the member may return with another version.
+A member stops at a command that it does not know. So a command that the last release lacks is proposed only if every member has
+reported that it knows it. A report holds until the connection to its member is lost, because the member may return with another version.
 """
 
 from typing import Final
 
-from raftkv.errors import Code, RequestError
 from raftkv.pb.command import Command
 from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod, PeerRpc
+from raftkv.server.raft.quorum import is_quorum
 from raftkv.server.state.command import CommandType
 from raftkv.server.state.machine import StateMachine
 
@@ -30,12 +29,13 @@ class KnownCommands:
         self._requested: set[int] = set()
         peer_rpc.register(PeerMethod.NEWEST_COMMAND, self._answer)
 
-    def by_all(self, command: CommandType) -> bool:
-        """Whether all members know a command. False while a member is unreachable."""
-        return all(self.by(member, command) for member in self._machine.members)
+    def by_quorum(self, command: CommandType) -> bool:
+        """Whether a quorum of the voters knows a command."""
+        voters = self._machine.membership.voters
+        return is_quorum(sum([self.by(voter, command) for voter in voters]), voters)
 
     def by(self, member: int, command: CommandType) -> bool:
-        """Whether one member knows a command."""
+        """Whether one member knows a command. False while it is unreachable."""
         return bool(self._newest.get(member, 0) >= Command.DESCRIPTOR.fields_by_name[command.name].number)
 
     def poll(self) -> None:
@@ -53,11 +53,8 @@ class KnownCommands:
 
         def on_response(reply: Reply[bytes]) -> None:
             self._requested.discard(member)
-            error = reply.exception()
-            if error is None:
+            if reply.exception() is None:
                 self._newest[member] = int.from_bytes(reply.result(), "big")
-            elif isinstance(error, RequestError) and error.code == Code.UNIMPLEMENTED:
-                self._newest[member] = 0
 
         self._peer_rpc.call(member, PeerMethod.NEWEST_COMMAND, b"", TIMEOUT_S).add_done_callback(on_response)
 

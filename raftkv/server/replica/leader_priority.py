@@ -117,7 +117,7 @@ class LeaderPriority:
         return _report.pack(self._priority, int(max(0.0, self._suspended_until - self._clock.now())))
 
     def _on_response(self, reply: Reply[bytes]) -> None:
-        if reply.exception() is None and len(reply.result()) >= _report.size:  # earlier versions respond with an error
+        if reply.exception() is None and len(reply.result()) >= _report.size:
             _, suspended_s = _report.unpack_from(reply.result())
             self._adopt_suspension(suspended_s)
 

@@ -90,7 +90,7 @@ class PeerProber:
         if error is not None:
             if not isinstance(error, RequestError):
                 raise error
-            return  # unavailable, or a version without probes
+            return
         took = self._clock.now() - began
         histogram = self.round_trip_s.get(member)
         if histogram is None or len(reply.result()) < _answer.size:

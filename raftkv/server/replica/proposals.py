@@ -98,6 +98,7 @@ class Proposals:
         self._queue: deque[Proposal] = deque()
         self.changes: deque[Proposal] = deque()
         """Membership changes that wait to be offered."""
+        self._held: list[Proposal] = []
         self._newest_term = UNBOUND
 
     def __len__(self) -> int:
@@ -190,6 +191,15 @@ class Proposals:
         """The proposal that was added last, to offer it before the others."""
         return self._queue.pop()
 
+    def hold_newest(self) -> None:
+        """Keeps the proposal that was added last from being offered until `release_held`. It times out as others do."""
+        self._held.append(self._queue.pop())
+
+    def release_held(self) -> None:
+        """Queues the held proposals, ahead of the others."""
+        self.put_back(self._held)
+        self._held = []
+
     def reject(self, proposal: Proposal, error: RequestError) -> None:
         """Fails a proposal that was taken, and that no leader took."""
         self._forget(proposal.identifier)
@@ -253,6 +263,7 @@ class Proposals:
             self._forget(proposal.identifier)
             _fail(proposal, LeaderFailureTimeoutError() if proposal.offers > 1 else RequestTimeoutError())
         self._queue = deque([p for p in self._queue if p.identifier in self._pending])
+        self._held = [p for p in self._held if p.identifier in self._pending]
         for proposal in [p for p in self.changes if p.identifier not in self._pending]:
             self.changes.remove(proposal)
         return len(expired)
@@ -264,6 +275,7 @@ class Proposals:
         self._pending.clear()
         self._pending_bytes = 0
         self._queue.clear()
+        self._held.clear()
         self.changes.clear()
 
 

@@ -41,6 +41,7 @@ from raftkv.server.replica.applier import Applier
 from raftkv.server.replica.components import ReplicaComponents, ReplicaSettings
 from raftkv.server.replica.disk_maintenance import DiskMaintenance
 from raftkv.server.replica.flow_control import FlowControl, messages_in_flight
+from raftkv.server.replica.job_rules_marker import JobRulesMarker
 from raftkv.server.replica.known_commands import KnownCommands
 from raftkv.server.replica.leader.conf_change_queue import ConfChangeQueue
 from raftkv.server.replica.leader.forwarded_proposals import drop_invalid_proposals
@@ -114,6 +115,7 @@ class Replica:
         self.peer_rpc = PeerRpc(settings.node_id, components.clock, first_number, wake=self.wake)
         """RPC between nodes."""
         self.known_commands = KnownCommands(components.machine, self.peer_rpc)
+        self._marker = JobRulesMarker(components, settings, self._proposals, self.known_commands)
         self.flow_control = FlowControl(components.raft, tick_s=settings.tick_s)
         self.priority = LeaderPriority(
             components.raft, self.peer_rpc, components.clock, node_id=settings.node_id, priority=settings.leader_priority
@@ -364,6 +366,8 @@ class Replica:
         reply = self._proposals.add(
             body, self._clock.now(), request_id=request_id, auth_info=auth_info, trace=trace, encoded=encoded
         )
+        if self._marker.pending:
+            self._marker.hold_back(body)
         self.wake()
         return reply
 
@@ -564,6 +568,8 @@ class Replica:
             if self._raft.has_ready():
                 self._handle(self._ready())
             self._apply()
+            if self._marker.pending and self._marker.step():
+                self.wake()
             if self._leadership.moved():
                 self._leader_client.leader_changed()
                 self.request_tracer.leader_known()

@@ -160,14 +160,8 @@ NODE_REPORTS = _command("node_reports", JOB, lambda state, request: state.rendez
 RENDEZVOUS_TIMEOUTS = _command(
     "rendezvous_timeouts", INTERNAL, lambda state, request: state.rendezvous.time_out(request, state.entry_term)
 )
-SET_JOB_RULES = _command("set_job_rules", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
-SET_JOB_RULES_2 = _command("set_job_rules_2", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
-SET_JOB_RULES_3 = _command("set_job_rules_3", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
-SET_JOB_RULES_4 = _command("set_job_rules_4", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
-SET_JOB_RULES_5 = _command("set_job_rules_5", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
-SET_JOB_RULES_6 = _command("set_job_rules_6", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
-SET_JOB_RULES_7 = _command("set_job_rules_7", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
-SET_JOB_RULES_8 = _command("set_job_rules_8", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
+for _suffix in ("", "_2", "_3", "_4", "_5", "_6", "_7", "_8"):  # in the logs of earlier releases
+    _command(f"set_job_rules{_suffix}", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
 SET_JOB_RULES_9 = _command("set_job_rules_9", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
 FORM_QUORUM = _command(
     "form_quorum", INTERNAL, lambda state, request: state.lighthouses.form(request, state.entry_term), writes=True

@@ -155,8 +155,11 @@ class StateParts:
 
     def _with_job_nodes(self, ending: SlicedWork[Result], lease_ids: Sequence[int]) -> SlicedWork[Result]:
         """Ends leases and removes the job nodes that depend on them, in one entry."""
+        holds_nodes = self.rendezvous.holds(lease_ids)
+        if holds_nodes:
+            self.rendezvous.check_marker()
         response, events = yield from ending
-        if self.rendezvous.holds(lease_ids):
+        if holds_nodes:
             events = [*events, *self.rendezvous.leases_ended(lease_ids)]
         return response, events
 

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from raftkv.clock import Clock
-from raftkv.errors import MalformedRequestError, PeerUnreachableError, RequestError, UnimplementedError
+from raftkv.errors import MalformedRequestError, PeerUnreachableError, RequestError
 from raftkv.pb.rpc import AlarmType, Member
 from raftkv.reply import Reply
 from raftkv.server.metrics.sources import Sources
@@ -132,9 +132,6 @@ class ClusterView:
             self._update(seen, unpack(reply.result()))
         except PeerUnreachableError:
             seen.error = "is not connected"
-        except UnimplementedError:
-            self._update(seen, {})
-            seen.error = "runs a version without the dashboard"
         except MalformedRequestError:
             seen.error = "sent an invalid response"
         except RequestError:

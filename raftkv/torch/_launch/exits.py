@@ -86,7 +86,7 @@ class Exits:
             raise SystemExit(code) from None
 
     def exit_if_fatal(self, status: pb.JobStatus | None, own: WorkerFailure | None, raised: BaseException | None) -> None:
-        """No-op unless the job has failed by fatal_exit_codes. Earlier clusters do not record the code."""
+        """No-op unless the job has failed by fatal_exit_codes."""
         if status is None or self.is_rejected or status.other_run or status.outcome == pb.SUCCEEDED:
             return
         code = status.exit_code or (0 if own is None else own.fatal_code)

@@ -5,7 +5,7 @@
     script        the script's text                                                      likewise
 
 All are digests, because arguments can be long or secret. The later schedulers are no part of `command`, which must stay equal to
-that of agents of earlier versions.
+that of stored runs.
 """
 
 import os

@@ -2,7 +2,7 @@
 
 torch's agents exchange those two through the store, which costs the cluster a log entry, two reads and a watch for each node.
 Here the nodes join with them, and the cluster reports whether they are identical, so all agents of a round decide alike.
-If they differ, or if an agent or a member is of an earlier version, torch's exchange takes place.
+If they differ, torch's exchange takes place.
 """
 # ruff: noqa: SLF001 (torch's agent has no hook for this)
 

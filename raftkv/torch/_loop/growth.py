@@ -1,5 +1,5 @@
-"""The sizes at which a training has worked, and the return to them where there are no trials (sizes.py): under an agent or
-a cluster of 0.4, and under other launchers than torchrun.
+"""The sizes at which a training has worked, and the return to them where there are no trials (sizes.py): under other
+launchers than torchrun.
 
 A program may need even batches, which raftkv cannot know: 8 and 8 samples become 5, 5 and 6 on a third worker. The worker that
 gets the exception limits the job's sizes before it exits. That ends the world without a failure, so it uses up no restart.

@@ -122,9 +122,9 @@ def test_metrics_of_etcds_dashboards_and_alerts_exist(raftkv_node: ServerCluster
 
 def test_metrics_change_with_requests(raftkv_node: ServerCluster) -> None:
     node = raftkv_node.nodes[0]
-    # The first state, the leader's first entry, the client URLs and the rules of jobs.
+    # The first state, the leader's first entry and the client URLs.
     raftkv_node.wait_until(
-        lambda: node.caller.ask(rpc.StatusRequest()).raftAppliedIndex >= 4, "the entries of the start are applied"
+        lambda: node.caller.ask(rpc.StatusRequest()).raftAppliedIndex >= 3, "the entries of the start are applied"
     )
     before, _ = scrape(node)
     for number in range(5):

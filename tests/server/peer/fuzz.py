@@ -13,6 +13,7 @@ from typing import Any
 
 import structlog
 
+from raftkv import __version__
 from raftkv.errors import PeerError
 from raftkv.pb import raft as pb
 from raftkv.pb.rpc import Member
@@ -111,7 +112,7 @@ def frame(chance: random.Random) -> bytes:
 
 def hello(chance: random.Random) -> bytes:
     made: Any = message(pb.Hello.DESCRIPTOR, chance)
-    made.protocol = PROTOCOL
+    made.protocol, made.version = PROTOCOL, __version__
     made.cluster_id, made.source, made.target = CLUSTER, OTHER, THIS
     return bytes(made.SerializeToString())
 
@@ -155,7 +156,7 @@ async def run(seed: int) -> tuple[int, int]:
     chance = random.Random(seed)
     hearer: Any = Hearer()
     async with asyncio.TaskGroup() as tasks:
-        peers = TcpTransport(LocalNode(CLUSTER, THIS, "0"), tasks)
+        peers = TcpTransport(LocalNode(CLUSTER, THIS, __version__), tasks)
         peers.receiver = hearer
         for _ in range(4):
             await connect(peers, chance)

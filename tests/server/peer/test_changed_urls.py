@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 from structlog.testing import capture_logs
 
+from raftkv import __version__
 from raftkv.pb import rpc
 from raftkv.server.peer.greeting import LocalNode
 from raftkv.server.peer.tcp import TcpTransport
@@ -26,7 +27,7 @@ class Member:
         tls = TLSSettings(cert_file=pair.cert, key_file=pair.key, trusted_ca_file=authority.cert, client_cert_auth=True)
         self.node_id, self.inbox, self.applied_index = node_id, Inbox(), applied_index
         self.peers = TcpTransport(
-            LocalNode(99, node_id, "0"),
+            LocalNode(99, node_id, __version__),
             tasks,
             server_tls=ServerTLS(tls),
             client_tls=ClientTLS(tls),

@@ -8,6 +8,7 @@ import pytest
 import uvloop
 from structlog.testing import capture_logs
 
+from raftkv import __version__
 from raftkv.pb import raft as pb
 from raftkv.server.peer import greeting
 from raftkv.server.peer.framing import pack
@@ -24,7 +25,9 @@ def test_a_connection_that_arrives_while_the_listener_closes_is_closed_too(turns
             node = Node(2, tasks)
             await node.listen()
             with socket.create_connection(("127.0.0.1", node.port)) as leader:
-                leader.sendall(pack([pb.Hello(protocol=1, cluster_id=99, source=1, target=2).SerializeToString()]))
+                leader.sendall(
+                    pack([pb.Hello(protocol=1, cluster_id=99, source=1, target=2, version=__version__).SerializeToString()])
+                )
                 leader.settimeout(0)
                 for _ in range(turns):
                     await asyncio.sleep(0)

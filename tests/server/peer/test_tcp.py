@@ -10,6 +10,7 @@ import pytest
 import uvloop
 from structlog.testing import capture_logs
 
+from raftkv import __version__
 from raftkv.errors import PeerError
 from raftkv.pb import raft as pb
 from raftkv.pb import rpc
@@ -78,7 +79,7 @@ class Node:
     def __init__(self, node_id: int, tasks: asyncio.TaskGroup, cluster_id: int = 99) -> None:
         self.node_id = node_id
         self.inbox = Inbox()
-        self.peers = TcpTransport(LocalNode(cluster_id, node_id, "0"), tasks)
+        self.peers = TcpTransport(LocalNode(cluster_id, node_id, __version__), tasks)
         self.port = 0
 
     @property
@@ -364,7 +365,7 @@ async def test_a_snapshot_without_rows_never_reaches_raft() -> None:
 async def refusal(port: int, **hello: int) -> str:
     """What a node says to a Hello."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    writer.write(pack([pb.Hello(protocol=1, cluster_id=99, **hello).SerializeToString()]))
+    writer.write(pack([pb.Hello(protocol=1, cluster_id=99, version=__version__, **hello).SerializeToString()]))
     try:
         return pb.Hello.FromString(await read_frame(reader, 1000)).refusal
     finally:

@@ -5,14 +5,11 @@ from functools import partial
 
 import pytest
 
-from raftkv.errors import RequestError
 from raftkv.pb import rpc
-from raftkv.pb.command import Command
-from raftkv.server.replica import known_commands
 from raftkv.server.replica.renewals import BoundStream
 from raftkv.server.state.command import LEASE_REVOKE, body
 from raftkv_chaos.rigs.leases import Leases
-from raftkv_chaos.rigs.replicas import simulate, until
+from raftkv_chaos.rigs.replicas import simulate
 
 
 @pytest.mark.parametrize("promise", ["plain keepalive", "ended stream", "longer grace", "earlier leader", "earlier process"])
@@ -135,24 +132,5 @@ def test_a_new_leader_renews_before_it_has_applied_a_long_entry():
         assert (await checkpointed, await revoked) == (20, 0)
         assert await leases.expiry(7, [new]) >= renewed_at + 10
         assert await leases.expiry(6, [new]) >= renewed_at + 20
-
-    simulate(scenario)
-
-
-def test_a_lease_does_not_expire_while_its_renewal_waits(monkeypatch):
-    monkeypatch.setattr(known_commands, "NEWEST", Command.SET_JOB_RULES_4_FIELD_NUMBER)
-
-    async def scenario(cluster):
-        leases, leader = Leases(cluster), await cluster.leader()
-        await leases.grant(leader, 7, 2)
-        await leases.grant(leader, 8, 2)
-        end_long_entry = begin_long_entry(leader)
-        await leases.grant(await cluster.follower(), 9, 2)
-        leases.renewals[leader.node_id].renew(9)  # holds back the whole batch of a member of 0.3
-        with pytest.raises(RequestError):
-            await leases.renew(leader, 7)
-        end_long_entry()
-        await until(lambda: not leases.has(leader, 8))
-        assert await leases.renew(leader, 7) == 2
 
     simulate(scenario)

@@ -6,10 +6,8 @@ from contextlib import suppress
 import pytest
 
 from raftkv.errors import AnswerNotKeptError, TooManyRequestsError
-from raftkv.pb.command import Command, LimitRecordedResponses, RequestId
+from raftkv.pb.command import LimitRecordedResponses, RequestId
 from raftkv.pb.update import Change, UpdateRequest, UpdateResponse
-from raftkv.server.peer.rpc import PeerMethod
-from raftkv.server.replica import known_commands
 from raftkv.server.replica.leader import recorded_responses
 from raftkv.server.rpc import response_room
 from raftkv.server.state.command import LIMIT_RECORDED_RESPONSES, UPDATE, body
@@ -79,33 +77,6 @@ def test_responses_that_have_left_the_window_do_not_count():
     simulate(scenario)
 
 
-def test_nothing_is_dropped_while_a_member_has_an_earlier_version():
-    async def scenario(cluster):
-        leader, follower = await cluster.leader(), await cluster.follower()
-        follower.restart()
-        del follower.replica.peer_rpc._handlers[PeerMethod.NEWEST_COMMAND]
-        for sequence in range(1, 11):
-            await push_and_pop(leader, sequence)
-        assert await recorded_bytes(cluster) > 10 * ITEM
-        follower.restart()
-        assert await recorded_bytes(cluster) < LIMIT
-
-    simulate(scenario)
-
-
-def test_responses_are_bounded_while_members_know_only_the_earlier_limit(monkeypatch):
-    monkeypatch.setattr(known_commands, "NEWEST", Command.LIMIT_RECORDED_RESPONSES_FIELD_NUMBER)
-    monkeypatch.setattr(recorded_responses, "MAX_MIXED_BYTES", 2 * LIMIT)
-
-    async def scenario(cluster):
-        leader = await cluster.leader()
-        for sequence in range(1, 21):
-            await push_and_pop(leader, sequence)
-        assert LIMIT < await recorded_bytes(cluster) < 2 * LIMIT
-
-    simulate(scenario)
-
-
 def test_a_burst_keeps_its_responses_for_a_time_and_never_displaces_smaller_ones():
     async def scenario(cluster):
         leader, follower = await cluster.leader(), await cluster.follower()
@@ -164,11 +135,7 @@ def test_the_client_that_fills_the_room_is_held_back_before_its_write(monkeypatc
     simulate(scenario)
 
 
-@pytest.mark.parametrize("upgraded", [True, False])
-def test_an_acknowledgement_drops_responses_once_all_members_know_it(upgraded, monkeypatch):
-    if not upgraded:
-        monkeypatch.setattr(known_commands, "NEWEST", Command.SET_JOB_RULES_4_FIELD_NUMBER)
-
+def test_an_acknowledgement_drops_responses():
     async def scenario(cluster):
         leader, follower = await cluster.leader(), await cluster.follower()
         for sequence in (1, 2, 3):
@@ -176,7 +143,7 @@ def test_an_acknowledgement_drops_responses_once_all_members_know_it(upgraded, m
         await recorded_bytes(cluster)
         follower.restart()
         await push_and_pop(leader, 4, acknowledged=2)
-        assert await recorded_bytes(cluster) // ITEM == (2 if upgraded else 4)
+        assert await recorded_bytes(cluster) // ITEM == 2
         assert (await push_and_pop(follower, 3)).results[1].value == bytes(ITEM)
         with suppress(AnswerNotKeptError):
             await push_and_pop(follower, 1)

@@ -9,7 +9,6 @@ from raftkv.errors import TooManyRequestsError
 from raftkv.pb import rendezvous as pb
 from raftkv.pb import rpc
 from raftkv.reply import Reply
-from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.backend_quota import BackendQuota
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.method import Call
@@ -63,10 +62,8 @@ def status_of(answer: bytes) -> pb.Standing:
     return pb.RendezvousResponse.FromString(answer).standing
 
 
-def with_job(scenario: Callable[[Job], Awaitable[None]], *, old_members: bool = False) -> None:
+def with_job(scenario: Callable[[Job], Awaitable[None]]) -> None:
     async def run(cluster: ReplicaCluster) -> None:
-        if old_members:
-            del cluster.nodes[1].replica.peer_rpc._handlers[PeerMethod.NEWEST_COMMAND]
         leader = await cluster.leader()
         job = Job(cluster, leader)
         await job.start()
@@ -89,15 +86,6 @@ def test_rejoins_of_a_turn_are_one_log_entry() -> None:
         assert sorted(status.rank for status in statuses) == list(range(19))
 
     with_job(scenario)
-
-
-def test_member_of_an_earlier_version_gets_an_entry_for_each_join() -> None:
-    async def scenario(job: Job) -> None:
-        statuses, entries = await job.join_all()
-        assert entries == 19
-        assert statuses[-1].role == pb.MEMBER
-
-    with_job(scenario, old_members=True)
 
 
 @pytest.mark.parametrize("changed", [{"address": "elsewhere"}, {"data": "29500"}, {"incarnation": "2"}, {"segments": ["rack"]}])
@@ -125,13 +113,5 @@ def test_rejoins_fail_with_their_proposal() -> None:
         with pytest.raises(TooManyRequestsError):
             await rejoin
         await until(lambda: all(write.done() for write in writes))
-
-    with_job(scenario)
-
-
-def test_rejoins_share_an_entry_while_the_version_of_a_member_is_unknown() -> None:
-    async def scenario(job: Job) -> None:
-        job.replica.known_commands.forget(1)  # as when its connection is lost
-        assert (await job.join_all())[1] == 1
 
     with_job(scenario)

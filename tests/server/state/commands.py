@@ -7,12 +7,15 @@ from raftkv.pb import rpc
 from raftkv.pb.command import Command, RequestId
 from raftkv.server.raft.messages import Entry, EntryKind
 from raftkv.server.state import ApplyResult, StateMachine
+from raftkv.server.state.jobs import rules
 from raftkv.server.state.mvcc import finish
 from raftkv.server.storage.engine import Batch, Table
 from raftkv.server.storage.memory import MemoryEngine
 from raftkv.server.storage.overlay import Overlay
 
 Rows = dict[Table, dict[bytes, bytes]]
+MARKER = {"version": rules.VERSION, "max_jobs": rules.MAX_JOBS}
+"""The body of `set_job_rules_9`, which must precede each change of a job."""
 
 
 class Machine:

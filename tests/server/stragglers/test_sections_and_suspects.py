@@ -4,9 +4,7 @@ import pytest
 
 from raftkv.client.jobs.stacks import format_stacks
 from raftkv.pb import rendezvous as pb
-from raftkv.server.state.jobs import Job
 from raftkv.server.state.jobs.failures import reason_of
-from raftkv.server.state.jobs.part import Effects
 from raftkv.server.stragglers.hangs import hang_of
 from raftkv.server.stragglers.job import JobHeartbeats
 from tests.server.state.jobs.jobs import JOB, Jobs, settings
@@ -30,7 +28,7 @@ def first_hang(silent="", limits=LIMITS, **workers):
 
 
 def reason(found):
-    return found and reason_of(Job("job", Effects(None), LIMITS).config, found.hang)
+    return found and reason_of(found.hang)
 
 
 @pytest.mark.parametrize(

@@ -16,6 +16,7 @@ This module also keeps the committed log, which is longer than any node's, for t
 from collections.abc import Collection, Mapping
 from typing import Any, Protocol
 
+from raftkv.pb.command import Command
 from raftkv.server.raft.messages import NO_NODE, AppendReply, Entry, EntryKind, Message, Vote, VoteReply
 from raftkv.server.raft.raft import Raft
 from raftkv.server.state.machine import StateMachine
@@ -170,7 +171,7 @@ class SimInvariants:
     def _check_once(self, entry: Entry) -> None:
         if entry.kind == EntryKind.NORMAL and entry.data:
             first = self._proposals.setdefault(entry.data, entry.index)
-            if first != entry.index:
+            if first != entry.index and Command.FromString(entry.data).proposer:  # the marker of the job rules has none
                 raise ViolationError("at most once", f"one proposal is committed at {first} and at {entry.index}")
 
     def _check_durable(self, entry: Entry, raft: Raft, members: Mapping[int, InspectedNode]) -> None:

@@ -128,7 +128,7 @@ class Recount:
             raise ViolationError("job world", text)
 
     def _check_agreements(self, job: Job) -> None:
-        if job.stop.stopping or (job.config.legacy and job.stop.agreed):
+        if job.stop.stopping:
             known = self._stops.setdefault((job.name, job.rounds.token), job.stop.step)
             if known != job.stop.step:
                 text = f"{job.name}: round {job.rounds.number} stops after step {known}, later after {job.stop.step}"

@@ -41,7 +41,7 @@ class HangingJobs(Program):
                 for node in nodes:
                     await stack.enter_async_context(node)
                 await _all(node.next_round() for node in nodes)
-                if all(node.status and node.status.rules >= 8 and node.round and node.round.number == 1 for node in nodes):
+                if all(node.round and node.round.number == 1 for node in nodes):
                     await self._hang(job, nodes)
                 if self.rng.random() < 0.5:
                     await self._restart_after_success(job, nodes)

@@ -156,7 +156,6 @@ class Survivors:
 
     async def _survive(self, place: Place, training: "asyncio.Task[str]") -> None:
         """Returns if the worker dies."""
-        await self._node.until(lambda status: status.rules >= 2)
         async with self._handover(place) as handover:
             while not await handover.round_over(timeout=0.1) and not (self.record.stays and self._stopping.is_set()):
                 if place.token in self.record.broken and self._node.round is not None:

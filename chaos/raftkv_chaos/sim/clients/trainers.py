@@ -29,7 +29,6 @@ from raftkv.errors import (
     NodeReplacedError,
     PreemptedError,
     RoundOverError,
-    UnimplementedError,
 )
 from raftkv.pb import rendezvous as pb
 from raftkv_chaos.sim.checks.violation import ViolationError
@@ -139,7 +138,7 @@ class Trainer(Program):
             temporary_name=temporary,
             reopen=True,
             workers=traffic.workers,
-            command="allocation train.py" if self.number % 3 else "",  # agents of earlier versions have none
+            command="allocation train.py" if self.number % 3 else "",  # custom launchers have none
         )
         record = JobRecord(saves=self.rng.random() < 0.5, stays=self.rng.random() < 0.6)  # the first node decides
         self.survivors = Survivors(self.client, self.node, self.collectives.records.setdefault(self.node.job, record), self.rng)
@@ -148,7 +147,7 @@ class Trainer(Program):
                 await self._launch(NodeAgent(self.node, wait_for_cool_down=self.number % 3 > 0))
             except PreemptedError:
                 self._requeues += 1
-            except (JobClosedError, NodeExcludedError, NodeReplacedError, UnimplementedError):
+            except (JobClosedError, NodeExcludedError, NodeReplacedError):
                 await asyncio.sleep(1.0)
             if (status := self.node.status) is not None and status.outcome == pb.SUCCEEDED:
                 if status.other_run:
@@ -314,7 +313,6 @@ class Trainer(Program):
     async def _restore(self, world: Round, place: Place) -> range:
         """Returns the steps that are left."""
         job, shared = self.client.rendezvous(place.job), self.collectives
-        await self.node.until(lambda status: status.rules >= 2)
         if self._previous is not None and self._previous.job == place.job and self.rng.random() < 0.3:
             await self._report(self._previous_round, self.client.job(self._previous).progress(1))  # a worker that lives on
         self._previous_round = world.number

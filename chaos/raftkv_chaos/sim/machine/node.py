@@ -21,7 +21,6 @@ from raftkv.server.http2.protocol import GrpcProtocol
 from raftkv.server.http2.server_context import ServerContext
 from raftkv.server.node.component_settings import server_options
 from raftkv.server.node.node import load_directory_ids
-from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.raft.messages import Message
 from raftkv.server.raft.raft import Raft
 from raftkv.server.replica.auto_compaction import PeriodicCompactor, RevisionCompactor, run_auto_compaction
@@ -173,8 +172,6 @@ class NodeInstance:
         settings = _settings(environment.cluster_id, machine, knobs)
         self.replica = Replica(settings, components, self.time, self.tasks)  # type: ignore[arg-type] # the part of a loop that it uses
         self.replica.failed.add_done_callback(self._on_replica_failure)
-        if not knobs.knows_job_rules:
-            del self.replica.peer_rpc._handlers[PeerMethod.NEWEST_COMMAND]
         self.replica.watches.backlog_limit = BacklogLimit(knobs.watch_backlog_bytes)
         self.directories = load_directory_ids(self.member_id, components, self.replica.fail)
         self.primary_lessor = PrimaryLessor(
@@ -287,6 +284,7 @@ def _settings(cluster_id: int, machine: "SimMachine", knobs: Knobs) -> ReplicaSe
         leader_priority=knobs.leader_priorities[(machine.number - 1) % len(knobs.leader_priorities)],
         snapshot_count=knobs.snapshot_count,
         catch_up_entries=knobs.catch_up_entries,
+        max_jobs=rules.MAX_JOBS,
         max_pending=knobs.max_pending,
         max_apply_gap=knobs.max_pending,
         timeout_s=5.0 + 2 * knobs.election_timeout_s,
@@ -298,7 +296,7 @@ class _TrainingServices:
 
     def __init__(self, replica: Replica, time: MachineTime, lessor: PrimaryLessor) -> None:
         loop: Any = time  # the part of a loop that they use
-        self.jobs = JobTimers(replica, time, loop, max_jobs=rules.MAX_JOBS, is_disconnected=lessor.is_disconnected)
+        self.jobs = JobTimers(replica, time, loop, is_disconnected=lessor.is_disconnected)
         self.lighthouse = QuorumCoordinator(replica, time, loop, time.now)
         self.pending_calls = PendingQuorumCalls(replica, time, loop)
 

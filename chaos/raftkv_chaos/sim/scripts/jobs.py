@@ -27,10 +27,6 @@ async def _world(stage: Stage, size: int, **options: str) -> list[Participant]:
     return nodes
 
 
-async def _rules(stage: Stage) -> int:
-    return (await stage.other.rendezvous(stage.name).status()).rules
-
-
 async def misuse(stage: Stage) -> None:
     """Invalid options, and objects that are not open, raise errors that name the cause."""
     for option in ("hang_timeout", "max_restarts", "same_program", "rank_order", "node_multiple"):
@@ -193,25 +189,7 @@ async def two_loops(stage: Stage) -> None:
                 step += 1
             return step
 
-    if await _rules(stage):
-        same(len(set(await asyncio.gather(*(stage.start(train(node)) for node in nodes)))), 1)
-
-
-async def older_members(stage: Stage) -> None:
-    """Features that need upgraded members are rejected or have no effect exactly while the cluster has older rules."""
-    (node,) = await _world(stage, 1, startup_timeout="1h")
-    rules, place = await _rules(stage), node.worker().place
-    worker = stage.client.job(Place(place.job, place.node, place.token, workers=2))
-    try:
-        await worker.announce(1, "folder", by_worker=True)
-    except errors.UnimplementedError:
-        same(rules, 0)
-    same(await worker.latest(), None)
-    proxy, endpoint = stage.proxy()
-    proxy.rejections["HandOver"] = [errors.UnimplementedError()] * 100
-    async with stage.connect(endpoint).job(place).handover() as handover:
-        await eventually(lambda: handover.supported, expected=False)
-        same((await handover.offer(1), await handover.granted()), (False, False))
+    same(len(set(await asyncio.gather(*(stage.start(train(node)) for node in nodes)))), 1)
 
 
 async def runs_under_one_name(stage: Stage) -> None:
@@ -230,7 +208,4 @@ async def runs_under_one_name(stage: Stage) -> None:
                 same(await agent.finish(), expected=True)
                 await asyncio.sleep(stage.rng.choice((0.0, 0.7)))
 
-    async with stage.other.rendezvous(f"{stage.name}-rules").participant("n", job_settings(1, 1, {}), ttl=TTL_S) as probe:
-        await probe.next_round()
-    if probe.status is not None and probe.status.rules >= 5:
-        await asyncio.gather(stage.start(launch(stage.client, "a")), stage.start(launch(stage.other, "b")))
+    await asyncio.gather(stage.start(launch(stage.client, "a")), stage.start(launch(stage.other, "b")))

@@ -86,12 +86,7 @@ async def large_items(stage: Stage) -> None:
         return any(each.leader_drops and each.honors_acknowledgements for each in records)
 
     await push_and_pop(0)
-    if not stage.program.cluster.setup.knobs.knows_job_rules:  # beside an older member, the room has no limit
-        return
-    # The limit and the acknowledgements each begin when the leader reaches all members, and one with a damaged disk may stay down.
-    await eventually(lambda: is_room_limited() or not all(each.up for each in stage.program.cluster.reachable()), True)
-    if not is_room_limited():
-        return
+    await eventually(is_room_limited, True)
     for number in range(0, 30, 2):
         await asyncio.gather(stage.start(push_and_pop(number)), stage.start(push_and_pop(number + 1)))
 

@@ -20,6 +20,7 @@ import structlog
 from raftkv.errors import SnapshotFileError, StorageError
 from raftkv.pb.kv import KeyValue
 from raftkv.server.replica.backup.etcd_import import BATCH_BYTES
+from raftkv.server.state.jobs import rules
 from raftkv.server.state.machine import APPLIED_ROW, StateMachine, no_response
 from raftkv.server.state.mvcc import layout
 from raftkv.server.state.mvcc.sliced_work import finish
@@ -77,6 +78,9 @@ def _apply_log(engine: Engine) -> None:
     overlay = Overlay(engine)
     machine = StateMachine(overlay)
     finish(machine.load())
+    machine.rendezvous.rules.version = (
+        rules.VERSION
+    )  # no job is kept, so an entry of older rules must not cost the later writes
     stored, identity = LogStore.open(engine), read_identity(engine)
     if machine.applied_index < stored.start[0]:
         raise StorageError(

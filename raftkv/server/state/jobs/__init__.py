@@ -2,7 +2,7 @@
 
 An entry passes these modules from top to bottom:
 
-    store                       all jobs, and the commands of the log          validation, rules   checks; versions, for upgrades
+    store                       all jobs, and the commands of the log          validation, rules   checks; the version of the rules
     joins, changes              what a request or a finding of the leader means
     state_machine               the order in which the parts of a job change
     job                         the parts of one job, and its head row         status, retention   what clients see; which jobs go

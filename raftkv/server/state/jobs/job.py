@@ -188,7 +188,7 @@ class Job(Part):
             "hang": diagnosis.hang_row(),
             "stop_step": stop.step if stop.agreed else None,
         }
-        unless_empty = {  # under the legacy rules they always are
+        unless_empty = {
             "has_all_settings": config.has_all_settings, "program": config.program, "warning": config.warning,
             "paused": rounds.paused, "pausing": stop.pausing, "planned_stop": stop.last_was_planned,
             "stoppable": stop.stoppable, "stop_timer": stop.stop_timer, "grow_timer": stop.grow_timer,

@@ -17,7 +17,6 @@ from raftkv.server.storage.overlay import Overlay
 _ROW = b"rendezvous:"
 RULES = "rules"
 """The row of the cluster's JobRules, outside the prefix of any job."""
-RULES_ROW = _ROW + RULES.encode()
 
 
 class JobWriter:

@@ -35,15 +35,15 @@ class Recorder(Machine):
 class Jobs:
     """Applies one entry for each thing that happens to the job JOB."""
 
-    def __init__(self, chosen: pb.JobSettings | None = None, engine: MemoryEngine | None = None, *, legacy=False) -> None:
+    def __init__(self, chosen: pb.JobSettings | None = None, engine: MemoryEngine | None = None) -> None:
         self.settings = settings() if chosen is None else chosen
         self.log = Recorder(engine)
         self.leases: dict[str, int] = {}
-        if engine is None and not legacy:
+        if engine is None:
             self.set_rules()
 
-    def set_rules(self, max_jobs=rules.MAX_JOBS, version=rules.VERSION):
-        self.log.apply(set_job_rules=pb.JobRules(version=version, max_jobs=max_jobs))
+    def set_rules(self, max_jobs=rules.MAX_JOBS):
+        self.log.apply(set_job_rules_9=pb.JobRules(version=rules.VERSION, max_jobs=max_jobs))
 
     @property
     def rendezvous(self) -> Any:

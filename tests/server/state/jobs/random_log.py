@@ -5,17 +5,19 @@ import random
 from raftkv.pb import rendezvous as pb
 from raftkv.pb import rpc
 from raftkv.pb.command import ExpireLeases
+from raftkv.server.state.jobs import rules
 from tests.server.state.jobs.jobs import Recorder
 
 
 class RandomLog:
     """Draws each entry from the state so far, so that most of them have an effect."""
 
-    def __init__(self, seed, version=1):
-        """`version`: of the rules whose entries and fields are drawn."""
-        self.version = version
+    max_jobs = 5
+
+    def __init__(self, seed):
         self.rng = rng = random.Random(seed)
         self.log = Recorder()
+        self.set_rules()
         self.name = "job"
         self.settings = pb.JobSettings(
             min_nodes=rng.randint(1, 2),
@@ -30,21 +32,23 @@ class RandomLog:
         )
         self.more = pb.JobSettings(grow_interval_ms=rng.choice((0, 8)), stop_timeout_ms=6)
         self.workers = rng.choice((0, 2))
-        if version >= 2 and self.chance():
+        if self.chance():
             self.settings.min_nodes, self.settings.max_nodes, self.more.node_multiple = 2, 4, 2
-        if version >= 3:
-            self.more.hang_factor_thousandths = 2500
+        self.more.hang_factor_thousandths = 2500
+
+    def set_rules(self):
+        self.log.apply(set_job_rules_9=pb.JobRules(version=rules.VERSION, max_jobs=self.max_jobs))
 
     def chance(self, share=0.5):
         return self.rng.random() < share
 
     def step(self):
         job, node = self.log.machine.rendezvous.jobs.get(self.name), self.rng.choice("abcd")
-        if self.version >= 2 and self.chance(0.4 if job is not None and job.rounds.phase == pb.CLOSED else 0.01):
-            self.change(reopen=pb.ReopenRequest(job=self.name, only_failed=self.chance(), succeeded=self.version >= 3))
+        if self.chance(0.4 if job is not None and job.rounds.phase == pb.CLOSED else 0.01):
+            self.change(reopen=pb.ReopenRequest(job=self.name, only_failed=self.chance(), succeeded=self.chance(0.8)))
         elif job is not None and job.rounds.phase == pb.CLOSED and self.chance(0.3):
             self.change(remove=pb.RemoveRequest(job=self.name))
-        elif self.version >= 3 and job is not None and self.chance(0.08):
+        elif job is not None and self.chance(0.08):
             sizes = self.rng.sample(range(5), self.rng.randrange(3))
             self.change(
                 report=pb.ReportRequest(job=self.name, node=node, token=job.rounds.last_token, kind="SIZES", sizes=sizes)
@@ -77,16 +81,13 @@ class RandomLog:
             program=self.rng.choice(("a.py", "b.py")),
             keep_paused=self.chance(),
         )
-        if self.version >= 5:
-            request.command = self.rng.choice(("", "x", f"7 {request.program} 1", f"7 {request.program} {node}"))
-            request.reopen = self.chance(0.2)
-        if self.version >= 6:
-            numbers = {name: self.rng.randrange(4) for name in ("requeues", "step", "nodes")}
-            request.attempt.CopyFrom(pb.Attempt(**numbers, began_after_end=self.chance()))
-            request.link, request.loopback = f"{node}:{lease}", "loopback" if node == "b" else ""
-            self.add_error(request)
-        if self.version >= 7:
-            request.submission, request.script = (self.rng.choice(("", "x", "x", "y")) for _ in range(2))
+        request.command = self.rng.choice(("", "x", f"7 {request.program} 1", f"7 {request.program} {node}"))
+        request.reopen = self.chance(0.2)
+        numbers = {name: self.rng.randrange(4) for name in ("requeues", "step", "nodes")}
+        request.attempt.CopyFrom(pb.Attempt(**numbers, began_after_end=self.chance()))
+        request.link, request.loopback = f"{node}:{lease}", "loopback" if node == "b" else ""
+        self.add_error(request)
+        request.submission, request.script = (self.rng.choice(("", "x", "x", "y")) for _ in range(2))
         request.settings.max_nodes += job is not None and self.chance(0.02)
         rank = self.log.machine.rendezvous.rank_if_unchanged(request)
         if rank is not None and self.chance():
@@ -99,34 +100,30 @@ class RandomLog:
             self.log.apply(expire_leases=ExpireLeases(term=3, ids=[job.nodes.members[node].lease]))
         elif node in job.nodes.members:
             request = pb.LeaveRequest(job=self.name, node=node, incarnation=job.nodes.members[node].incarnation)
-            request.preempted = self.version >= 3
+            request.preempted = self.chance(0.8)
             self.change(leave=request)
 
     def report(self, job, node):
         kind = self.rng.choice(("PROGRESS", "SUCCESS", "SUCCESS", "SUCCESS", "FAILURE", "FATAL", "STOPPABLE"))
         numbers = {"step": self.rng.randrange(5), "failed_at_ms": self.rng.randrange(3)}
         request = pb.ReportRequest(job=self.name, node=node, token=job.rounds.last_token, kind=kind, **numbers)
-        if self.version >= 6:
-            request.going_back = request.step % 2 == 0
-            self.add_error(request)
-            self.report_links(job)
-            sizes = {name: self.rng.sample(range(4), self.rng.randrange(3)) for name in ("sizes", "trained_sizes")}
-            self.change(
-                report=pb.ReportRequest(job=self.name, node=node, token=job.rounds.last_token, kind="TRAINING", **sizes)
-            )
-            self.change(report=pb.ReportRequest(job=self.name, node=node, kind="STACKS", stacks_lease=len(self.log.fed)))
-        if self.version >= 7:
-            request.exit_code = self.rng.choice((0, 0, 78))
-            script = self.rng.choice(("", "x", "y"))
-            self.change(
-                report=pb.ReportRequest(job=self.name, node=node, token=job.rounds.last_token, kind="SCRIPT", script=script)
-            )
+        request.going_back = request.step % 2 == 0
+        self.add_error(request)
+        self.report_links(job)
+        sizes = {name: self.rng.sample(range(4), self.rng.randrange(3)) for name in ("sizes", "trained_sizes")}
+        self.change(report=pb.ReportRequest(job=self.name, node=node, token=job.rounds.last_token, kind="TRAINING", **sizes))
+        self.change(report=pb.ReportRequest(job=self.name, node=node, kind="STACKS", stacks_lease=len(self.log.fed)))
+        request.exit_code = self.rng.choice((0, 0, 78))
+        script = self.rng.choice(("", "x", "y"))
+        self.change(
+            report=pb.ReportRequest(job=self.name, node=node, token=job.rounds.last_token, kind="SCRIPT", script=script)
+        )
         self.change(report=request)
 
     def add_error(self, request):
         request.error, request.error_on_all_workers = self.rng.choice(("", "A", "A", "A", "B")), self.chance()
         request.failed_at_ms += self.rng.choice((0, 2**41, 2**41 + 4_000_000, 2**41 + 2**40))
-        if self.version >= 8 and self.chance():
+        if self.chance():
             evidence = self.rng.choice((0, 2, 5, 5))
             request.facts.CopyFrom(
                 pb.Failure(rank=self.rng.randrange(2), evidence=evidence, exit_code=-6, gave_up=self.chance())
@@ -174,10 +171,8 @@ class RandomLog:
         timers = sorted(self.log.machine.rendezvous.timers.running)
         entry = pb.JobTimeouts(term=3, timers=[timer._asdict() for timer in timers if self.chance(0.7)])
         if self.chance(0.3):
-            hang = pb.Hang(
-                nodes=[node], workers=self.rng.randrange(2), whole_job=self.chance(), suspects=int(not job.config.legacy)
-            )
+            hang = pb.Hang(nodes=[node], workers=self.rng.randrange(2), whole_job=self.chance(), suspects=1)
             entry.hangs.add(job=self.name, token=job.rounds.token, hang=hang, stacks=[pb.Stack(text="here")])
-        if job.rounds.token and not job.config.legacy:
+        if job.rounds.token:
             entry.goodputs.add(job=self.name, goodput=pb.Goodput(started_token=job.rounds.token))
         self.log.apply(rendezvous_timeouts=entry)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.errors import InvalidArgumentError, RoundOverError
+from raftkv.errors import InvalidArgumentError
 from raftkv.pb import rendezvous as pb
 from tests.server.state.jobs.jobs import JOB, Jobs, settings
 
@@ -41,11 +41,3 @@ def test_earlier_checkpoint_beyond_the_limits_is_rejected(shard):
     jobs.join("a")
     with pytest.raises(InvalidArgumentError):
         adopt(jobs, 1, [pb.CheckpointShard(**shard)] if shard else [])
-
-
-def test_rules_of_the_last_release_do_not_adopt_it():
-    jobs = Jobs(settings(1, 1), legacy=True)
-    jobs.set_rules(version=1)
-    jobs.join("a")
-    with pytest.raises(RoundOverError):
-        adopt(jobs, 1)

@@ -3,7 +3,7 @@
 import pytest
 
 from raftkv.pb.rendezvous import GATHERING, End
-from raftkv.server.state.jobs import job, rules
+from raftkv.server.state.jobs import job
 from raftkv.server.state.mvcc import finish
 from raftkv_chaos.sim.checks.job_invariants import check_jobs
 from raftkv_chaos.sim.checks.memory import differences
@@ -12,13 +12,11 @@ from raftkv_chaos.sim.thresholds import lowered
 from tests.campaigns import campaign
 from tests.server.state.commands import Machine
 from tests.server.state.jobs.jobs import JOB, Jobs, settings
-from tests.server.state.jobs.test_legacy_rules import digest_of
+from tests.server.state.jobs.random_log import RandomLog
 from tests.server.state.jobs.wide_log import LOW_LIMITS, WideLog
 
 pytestmark = pytest.mark.slow
 
-RELEASED_2 = "42acfe02ec0c17a8ca141f82c9440ba617da18d74ecb5ef8aac58f2bc96a581b"
-"""The digest after 892d42ce has applied the same entries. If WideLog changes, feed its entries to that release again."""
 NODES = "abcd"
 
 
@@ -28,8 +26,8 @@ def _low_limits():
         yield
 
 
-def log_of(seed, version):
-    drawn = WideLog(seed, version)
+def log_of(seed):
+    drawn = WideLog(seed)
     drawn.run(150)
     return drawn.log
 
@@ -79,7 +77,7 @@ def test_invariants_hold_and_observers_and_a_replica_that_loads_the_rows_are_up_
     loaded = Machine(steady.engine)
     store, other = steady.machine.rendezvous, loaded.machine.rendezvous
     observers = Observer(store), Observer(other)
-    for entry in log_of(seed, rules.VERSION).fed:
+    for entry in log_of(seed).fed:
         steady.apply_entry(entry)
         steady.write()
         finish(other.load())  # over its earlier state, as after a snapshot
@@ -87,22 +85,31 @@ def test_invariants_hold_and_observers_and_a_replica_that_loads_the_rows_are_up_
         check_owners(steady.machine)
         for observer in observers:
             observer.check()
-        if store.rules.version:  # the legacy rules do not store everything
-            assert not list(differences("jobs", store, other, {id(steady.machine.store), id(steady.machine.lessor)}))
+        assert not list(differences("jobs", store, other, {id(steady.machine.store), id(steady.machine.lessor)}))
 
 
 @pytest.mark.parametrize("seed", range(campaign(2, 100)))
 def test_a_replica_that_restarts_after_each_entry_writes_the_same_rows(seed):
-    steady, restless = log_of(seed, rules.VERSION), Machine()
+    steady, restless = log_of(seed), Machine()
     for entry in steady.fed:
         restless.apply_entry(entry)
-        if restless.machine.rendezvous.rules.version:
-            restless = restless.restarted()
+        restless = restless.restarted()
     assert restless.rows() == steady.rows()
 
 
-def test_under_version_2_rows_keys_and_responses_are_those_of_the_release():
-    assert digest_of(log_of(seed, 2) for seed in range(20)) == RELEASED_2
+@pytest.mark.parametrize("seed", range(campaign(5, 220)))
+def test_worlds_have_admitted_sizes_and_each_checkpoint_has_the_shards_of_one_world(seed):
+    drawn = RandomLog(seed)
+    store = drawn.log.machine.rendezvous
+    for _ in range(200):
+        drawn.step()
+        for each in store.jobs.values():
+            assert each.rounds.world_size % (each.config.settings.node_multiple or 1) == 0
+            assert not each.config.sizes or each.rounds.world_size in {0, *each.config.sizes}
+            assert all(node in each.nodes.members for node in each.rounds.last.ranks if each.works(node))
+            for step, checkpoint in each.checkpoints.complete.items():
+                shards = {(shard.rank, shard.location) for shard in store.shards(each, step)}
+                assert shards == {(rank, f"/{checkpoint.token}") for rank in range(checkpoint.world_size)}
 
 
 def test_a_load_yields_between_the_rows_of_one_job(monkeypatch):

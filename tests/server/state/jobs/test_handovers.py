@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.errors import InvalidArgumentError, RoundOverError
+from raftkv.errors import RoundOverError
 from raftkv.pb import rendezvous as pb
 from tests.server.state.jobs.jobs import JOB, Jobs, settings
 
@@ -197,13 +197,9 @@ def test_the_offer_of_a_node_that_is_not_in_the_next_world_does_not_count():
     assert world.next_world("a", "c") == ("a", 14)
 
 
-def test_a_world_that_has_not_opted_in_takes_no_offers_and_earlier_rules_take_no_opt_in():
-    jobs = Jobs(settings(2, 2), legacy=True)
-    jobs.set_rules(version=1)
+def test_a_world_that_has_not_opted_in_takes_no_offers():
+    jobs = Jobs(settings(2, 2))
     request = pb.HandOverRequest(job=JOB, node="a", token=jobs.join_all("a", "b").token, timeout_ms=5)
-    with pytest.raises(InvalidArgumentError, match="does not know"):
-        jobs.change(hand_over=request)
-    jobs.set_rules()
     jobs.die("b")
     request.kind = pb.HandOverRequest.OFFER
     with pytest.raises(RoundOverError):

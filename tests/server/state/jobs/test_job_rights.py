@@ -17,6 +17,7 @@ from raftkv.server.rpc.job_steps import JobStepsService
 from raftkv.server.rpc.method import Call
 from raftkv.server.state.auth.tokens import TokenProvider
 from tests.server.state.auth.making import AuthMachine, grant
+from tests.server.state.commands import MARKER
 from tests.server.state.jobs.jobs import JOB, settings
 
 PREFIX = f"/raftkv/rendezvous/{JOB}/".encode()
@@ -27,6 +28,7 @@ KEYS_OF_JOB = (PREFIX, PREFIX[:-1] + b"0")
 def machine() -> AuthMachine:
     """trainer may write the job's keys, reader may read them, half may write its members only; lease 7 has a key that no user may write."""
     machine = AuthMachine()
+    machine.must(set_job_rules_9=MARKER)
     machine.role("trainer", grant(Permission.READWRITE, *KEYS_OF_JOB))
     machine.role("reader", grant(Permission.READ, *KEYS_OF_JOB))
     machine.role("half", grant(Permission.READWRITE, PREFIX + b"members/", PREFIX + b"members0"))

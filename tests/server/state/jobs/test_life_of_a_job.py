@@ -267,11 +267,9 @@ def test_abandoned_jobs_do_not_push_a_running_one_out_of_the_metrics():
     assert most_active(jobs.rendezvous.jobs.values())[0].name == JOB
 
 
-@pytest.mark.parametrize(("version", "kept"), [(9, "cdxy"), (8, "xy")])
-def test_short_jobs_evict_no_failed_one(monkeypatch, version, kept):
+def test_short_jobs_evict_no_failed_one(monkeypatch):
     monkeypatch.setattr("raftkv.server.state.jobs.retention.MAX_CLOSED_JOBS", 2)
-    jobs = Jobs(legacy=True)
-    jobs.set_rules(version=version)
+    jobs = Jobs()
     for names, outcome in (("edc", pb.FAILED), ("z", pb.CANCELED), ("yx", pb.SUCCEEDED)):
         for name in names:
             begin(jobs, name)
@@ -279,7 +277,7 @@ def test_short_jobs_evict_no_failed_one(monkeypatch, version, kept):
     jobs = jobs.restarted()
     while surplus := jobs.rendezvous.surplus():
         jobs.log.apply(rendezvous_timeouts=pb.JobTimeouts(term=3, timers=[timer._asdict() for timer in surplus]))
-    assert set(jobs.rendezvous.jobs) == set(kept)
+    assert set(jobs.rendezvous.jobs) == set("cdxy")
 
 
 def test_live_stall_is_listed_above_a_later_failure():

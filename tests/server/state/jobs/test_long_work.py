@@ -250,7 +250,7 @@ def test_the_leader_has_the_oldest_closed_jobs_removed():
             for change in ({"join": join}, {"close": {"job": name}}):
                 await replica.propose(command(rendezvous=change, proposer=0, proposal=0))
         await asyncio.sleep(1)
-        assert (replica.machine.rendezvous.rules.version >= 4, list(replica.machine.rendezvous.jobs)) == (True, ["d", "e"])
+        assert list(replica.machine.rendezvous.jobs) == ["d", "e"]
 
     simulate(scenario, count=1)
 

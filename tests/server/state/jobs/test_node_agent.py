@@ -176,7 +176,6 @@ async def test_a_node_has_finished_only_if_its_job_succeeds(endpoint, end):
 @pytest.mark.parametrize("reports_last", [False, True])
 async def test_a_stopped_node_that_misses_the_end_of_its_round_has_not_finished(endpoint, monkeypatch, reports_last):
     async with pair(endpoint, f"suspended-{reports_last}") as (client, a, b):
-        await a.until(lambda status: status.rules)
         await a.preempt()
         await asyncio.gather(a.acknowledge_preemption(1), b.acknowledge_preemption(1))
         if reports_last:

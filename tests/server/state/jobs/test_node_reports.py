@@ -1,4 +1,4 @@
-"""Version 4 of the rules: reports for several workers and nodes, common shards, and deletions in slices."""
+"""Reports for several workers and nodes, common shards, and deletions in slices."""
 
 import random
 from collections.abc import Generator
@@ -15,9 +15,8 @@ from tests.campaigns import campaign
 from tests.server.state.jobs.jobs import JOB, Jobs, settings
 
 
-def formed(size, version=4, *, common=True, **more):
-    jobs = Jobs(settings(size, size, common_shards=common, **more), legacy=True)
-    jobs.set_rules(version=version)
+def formed(size, *, common=True, **more):
+    jobs = Jobs(settings(size, size, common_shards=common, **more))
     jobs.join_all(*[f"n{number}" for number in range(size)])
     return jobs
 
@@ -62,7 +61,7 @@ def test_clients_see_the_checkpoints_that_one_row_for_each_shard_gives(seed, mon
     monkeypatch.setattr(checkpoints, "SWEPT_SHARDS", 1)
     monkeypatch.setattr(common_shards, "GROUP_RANKS", 2)
     rng, seen = random.Random(seed), 0
-    old, new, restless = (formed(3, version, keep_checkpoints=2) for version in (3, 4, 4))
+    old, new, restless = (formed(3, common=common, keep_checkpoints=2) for common in (False, True, True))
 
     for _ in range(120):
         drawn, step, count = rng.random(), rng.randrange(3), rng.choice((*[2] * 20, 0, 3))
@@ -73,7 +72,7 @@ def test_clients_see_the_checkpoints_that_one_row_for_each_shard_gives(seed, mon
             for jobs in (old, new, restless):
                 jobs.change(discard=pb.DiscardRequest(job=JOB, step=step))
         elif drawn < 0.2:
-            sweep(new), sweep(restless)
+            sweep(old), sweep(new), sweep(restless)
         else:
             workers = rng.sample(range(count or 1), rng.randint(1, count or 1))
             fields = {"node": f"n{rng.randrange(3)}", "step": step, "workers": count, "data": rng.choice("aaaab")}
@@ -105,21 +104,13 @@ def test_a_checkpoint_in_one_folder_stores_few_bytes_at_any_size():
     assert stored(70)[1] == 2
 
 
-def test_by_default_a_large_job_has_the_keys_of_version_3():
-    old, new = formed(5, 3, common=False), formed(5, common=False)
+def test_by_default_a_large_job_has_a_key_for_each_shard():
+    old, new = formed(5, common=False), formed(5, common=False)
     for node in old.world():
         assert not announce(old, [[worker] for worker in range(8)], node=node)
         assert not report(new, 1, announcement(new, node))
         assert new.keys() == old.keys()
     assert len(shards(new)[1]) == 40
-
-
-def test_a_job_with_common_shards_goes_on_after_an_upgrade():
-    jobs = formed(5, 3)
-    assert jobs.log.rows() == formed(5, 3, common=False).log.rows()
-    jobs.set_rules(version=4)
-    next_round(jobs)
-    assert jobs.look().round == 2
 
 
 def test_a_job_with_common_shards_rejects_a_node_without_them():
@@ -154,18 +145,6 @@ def test_a_rejected_report_does_not_affect_the_others_of_its_entry():
     rejected = report(jobs, 1, *[announcement(jobs, "n0", **fault) for fault in faults])
     assert rejected == {0: RoundOverError.code, 1: InvalidArgumentError.code, 2: InvalidArgumentError.code}
     assert len(shards(jobs)[1]) == 8
-
-
-def test_version_3_ignores_the_newer_fields():
-    def rows(join, others):
-        jobs = Jobs(settings(1, 1), legacy=True)
-        jobs.set_rules(version=3)
-        jobs.join("a", **join)
-        jobs.change(announce=announcement(jobs, "a", workers=64, others=others))
-        assert "shards/00000000000000000001/000000.00" in jobs.keys()  # noqa: SIM118
-        return jobs.log.rows()
-
-    assert rows({"local_world_size": 8, "role": "x" * 5000}, [1, 99]) == rows({}, [])
 
 
 def test_no_entry_deletes_more_than_a_slice_of_a_dropped_checkpoint(monkeypatch):

@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.client.jobs.settings import after_close, job_settings
-from raftkv.errors import InvalidArgumentError, JobClosedError, RoundOverError
+from raftkv.errors import JobClosedError, RoundOverError
 from raftkv.pb import rendezvous as pb
 from raftkv.server.state.jobs import retention
 from tests.harness.preloaded import run_raftkv
@@ -91,15 +91,6 @@ def test_a_reopened_job_is_not_forgotten_like_a_closed_one(monkeypatch):
     jobs.change(close=pb.CloseRequest(job="other"))
     assert jobs.look().paused
     assert not jobs.rendezvous.surplus()
-
-
-def test_a_job_stays_closed_while_a_member_has_only_version_1():
-    jobs = Jobs(legacy=True)
-    jobs.set_rules(version=1)
-    jobs.join("a")
-    jobs.change(close=pb.CloseRequest(job=JOB))
-    with pytest.raises(InvalidArgumentError):
-        reopen(jobs)
 
 
 @pytest.mark.parametrize(("low", "limit", "advised"), [(2, 0, True), (3, 0, False), (2, 5, False)])

@@ -6,7 +6,6 @@ from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import End
 from raftkv.round_end.compat import CONNECTION_ERROR, ROUND_START_MS, end_of, from_sentence
 from raftkv.round_end.record import row_of, sentence
-from raftkv.server.state.jobs import rules
 from raftkv.server.state.jobs.texts import escaped, words_of
 from tests.campaigns import campaign
 from tests.server.state.commands import Machine
@@ -34,15 +33,13 @@ def test_record_has_the_facts_of_a_failed_worker_and_the_limit():
     assert row_of(jobs.restarted().look().end) == expected | {"limit": {"kind": "RESTARTS", "count": 1}}
 
 
-@pytest.mark.parametrize(("version", "role"), [(8, "EXCLUDED"), (7, "NO_ROLE")])
-def test_exclusion_by_an_operator_stands_whatever_its_reason(version, role):
-    jobs = Jobs(settings(1, 1, max_node_failures=3), legacy=True)
-    jobs.set_rules(version=version)
+def test_exclusion_by_an_operator_stands_whatever_its_reason():
+    jobs = Jobs(settings(1, 1, max_node_failures=3))
     jobs.join("a")
     jobs.change(exclude=pb.ExcludeRequest(job=JOB, node="b", reason="failed 3 times"))
     jobs = jobs.restarted()
     jobs.report("a", "FAILURE")
-    assert jobs.role("b") == role
+    assert jobs.role("b") == "EXCLUDED"
 
 
 @pytest.mark.parametrize(("most", "reason"), [(2, "b has joined"), (1, "a joined again")])
@@ -77,8 +74,7 @@ def without_words(row):
 
 
 def drawn_log(seed):
-    drawn = WideLog(seed, rules.VERSION)
-    drawn.set_rules(rules.VERSION)
+    drawn = WideLog(seed)
     drawn.run(150)
     return drawn
 
@@ -118,6 +114,6 @@ def test_adapter_reads_no_kind_from_an_exception(words):
 
 
 def test_escaping_and_splitting_use_no_table_of_the_interpreter():
-    assert escaped("é\U0001fa77\U000effff\x1b\u202e", 8) == "é\U0001fa77\U000effff\\x1b\\u202e"
+    assert escaped("é\U0001fa77\U000effff\x1b\u202e") == "é\U0001fa77\U000effff\\x1b\\u202e"
     text = "x".join(map(chr, range(0x3100)))
     assert words_of(text) == text.split()

@@ -416,10 +416,3 @@ def test_rerun_reopens_no_canceled_job_and_none_for_another_command_or_a_later_j
     assert closed(pb.FAILED).join("a", command="7 train lr2 shard0", rerun=True).phase == pb.CLOSED
     with pytest.raises(InvalidArgumentError, match="another command"):
         closed(pb.SUCCEEDED).join("a", command="7 train lr2 shard0", rerun=True)
-
-
-def test_rerun_has_no_effect_under_earlier_rules():
-    jobs = Jobs(settings(2, 2), legacy=True)
-    jobs.set_rules(version=8)
-    jobs.join_all("a", "b")
-    assert left(succeeded(jobs)).join("a", rerun=True).phase == pb.CLOSED

@@ -8,7 +8,6 @@ import pytest
 from raftkv.client import Client, NodeAgent
 from raftkv.client.jobs.worker import Place
 from raftkv.clock import unix_time
-from raftkv.errors import UnimplementedError
 from raftkv.pb import rendezvous as pb
 from raftkv.testing.link import Link
 from tests.harness.raftkv import RaftkvCluster
@@ -105,26 +104,6 @@ async def test_a_failed_collective_ends_the_grace_period_of_a_node_whose_connect
             assert await node.round_over() == "b died"
         link.heal()
         assert [each.number for each in await asyncio.gather(node.next_round(), cut.next_round())] == [2, 2]
-
-
-async def test_a_cluster_without_handovers_costs_one_warning(client, monkeypatch, caplog):
-    call = client.call
-
-    async def as_an_earlier_version(method, request, **options):
-        if method.path.endswith("HandOver"):
-            raise UnimplementedError("unknown method")
-        return await call(method, request, **options)
-
-    monkeypatch.setattr(client, "call", as_an_earlier_version)
-    async with client.rendezvous("old").participant("a", pb.JobSettings(min_nodes=1, max_nodes=1)) as node:
-        agent = NodeAgent(node)
-        await agent.next_round()
-        async with node.worker().handover() as handover:
-            await node.fail()
-            assert not await save(handover, 7)
-            assert not handover.supported
-            assert await agent.hand_over(lambda: (0,)) == frozenset()
-    assert caplog.text.count("resumes from its last checkpoint") == 1
 
 
 @pytest.mark.slow

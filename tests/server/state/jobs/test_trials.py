@@ -294,12 +294,3 @@ def test_a_removed_job_leaves_no_timer():
         jobs.leave(node)
     jobs.change(remove=pb.RemoveRequest(job=JOB))
     assert timers_in_minutes(jobs) == []
-
-
-def test_the_report_has_no_effect_until_all_members_are_upgraded():
-    jobs = Jobs(settings(1, 2), legacy=True)
-    jobs.set_rules(version=5)
-    jobs.join_all(*"ab")
-    before = jobs.keys()
-    assert not jobs.report("a", "TRAINING", trained_sizes=[1]).trial
-    assert jobs.keys() == before

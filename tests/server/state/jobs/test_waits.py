@@ -216,15 +216,12 @@ def test_standstill_lasts_until_a_node_moves_and_reports_change_no_key():
     assert (jobs.look().standstill, jobs.look().token) == ("", token)
 
 
-def test_readings_need_the_world_a_bounded_size_and_the_rules():
+def test_readings_need_the_world_and_a_bounded_size():
     jobs, token = world()
     with pytest.raises(RoundOverError):
         report(jobs, token - 1, a=rank(G=8))
     with pytest.raises(InvalidArgumentError):
         report(jobs, token, a=rank(place="x" * 70_000))
-    jobs = Jobs(settings(1, 1), legacy=True)
-    jobs.set_rules(version=6)
-    assert not report(jobs, jobs.join("a").token, final=False, a=rank(G=8)).look().standstill
 
 
 @pytest.mark.parametrize(("lowest", "node"), [((0, 0, 2, 2), "b"), ((0, 0, 2), "")])

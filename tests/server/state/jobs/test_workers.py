@@ -303,6 +303,5 @@ def test_worker_reads_its_place_from_the_environment() -> None:
         place_from({})
     with pytest.raises(ConfigError, match="are numbers"):
         place_from({**place.environment(), "RAFTKV_WORLD_TOKEN": "x"})
-    under_a_lock = {**place.environment(), "RAFTKV_TOKEN": "a lock's"}
-    assert place_from(under_a_lock) == place
-    assert place_from({"RAFTKV_JOB": "mnist", "RAFTKV_NODE": "node-7", "RAFTKV_TOKEN": "42"}) == place, "by an older agent"
+    with pytest.raises(ConfigError, match=r"an agent of raftkv 0\.9 or later"):
+        place_from({"RAFTKV_JOB": "mnist", "RAFTKV_NODE": "node-7", "RAFTKV_TOKEN": "42"})

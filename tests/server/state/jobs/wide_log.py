@@ -1,4 +1,4 @@
-"""Adds handovers, barriers and rarer requests to RandomLog, whose own draws are fixed by the digests of the oldest releases."""
+"""Adds handovers, barriers and rarer requests to RandomLog."""
 
 from raftkv.pb import rendezvous as pb
 from tests.server.state.jobs.random_log import RandomLog
@@ -16,28 +16,20 @@ LOW_LIMITS = {
 
 class WideLog(RandomLog):
     def run(self, steps):
-        """Begins under the legacy rules, and upgrades early."""
-        upgrade = self.rng.randrange(8)
-        for number in range(steps):
-            if number >= upgrade and (number == upgrade or self.chance(0.02)):
-                self.set_rules(self.version if number == upgrade else self.rng.randint(1, self.version))
+        for _ in range(steps):
             self.step()
-
-    def set_rules(self, version):
-        field = "set_job_rules" if version == 1 else f"set_job_rules_{version}"
-        self.log.apply(**{field: pb.JobRules(version=version, max_jobs=5)})
 
     def step(self):
         job = self.log.machine.rendezvous.jobs.get(self.name)
         if self.chance(0.015):
-            max_hangs = self.rng.randrange(2) if self.version >= 8 else 0
+            max_hangs = self.rng.randrange(2)
             self.change(close=pb.CloseRequest(job=self.name, outcome=self.rng.choice(pb.Outcome.values()), max_hangs=max_hangs))
-        elif self.version >= 3 and job is not None and self.chance(0.05):
+        elif job is not None and self.chance(0.05):
             sizes = [size for size in range(5) if self.chance(0.7)]
             self.change(
                 report=pb.ReportRequest(job=self.name, node="a", token=job.rounds.last_token, kind="SIZES", sizes=sizes)
             )
-        elif self.version >= 7 and job is not None and job.rounds.world is not None and self.chance(0.1):
+        elif job is not None and job.rounds.world is not None and self.chance(0.1):
             self.read_collectives(job)
         elif job is None or not (job.rounds.token or job.handovers.current) or self.chance(0.35):
             super().step()
@@ -47,14 +39,14 @@ class WideLog(RandomLog):
             self.rng.choice((self.arrive, self.arrive, self.answer, self.answer, self.adopt, self.time_out))(job)
 
     def change(self, **change):
-        if self.version >= 9 and "join" in change:
+        if "join" in change:
             change["join"].rerun = self.chance(0.3)
         for _ in range(1 + self.chance(0.15)):  # a client may repeat a request under another id
             super().change(**change)
 
     def add_error(self, request):
         super().add_error(request)
-        if self.version >= 9 and request.error == "A":
+        if request.error == "A":
             request.error = f"OutOfMemoryError: {self.rng.randrange(2)} GiB (a.py:1 in f)"
 
     def worker(self, job):
@@ -70,8 +62,7 @@ class WideLog(RandomLog):
                 state = self.rng.choice(("RUNNING", "LOST_PEER", self.rng.choice(pb.WorkerReading.State.keys())))
                 worker = request.readings.workers.add(state=state, current=True, gave_up=state == "LOST_PEER")
                 worker.groups.add(name="0", sequence=7 + (state == "LOST_PEER"))
-                if self.version >= 8:
-                    self.add_details(request.readings)
+                self.add_details(request.readings)
             self.change(report=request)
 
     def add_details(self, readings):
@@ -81,12 +72,11 @@ class WideLog(RandomLog):
         worker.activity, worker.pid, worker.still_ms, worker.place = self.rng.randrange(12), 77, 9000, "a.py:1 in f"
         for flag in ("on_device", "on_host", "stood_still", "steady"):
             setattr(worker, flag, self.chance())
-        if self.version >= 9:
-            worker.groups[0].gloo = self.chance(0.8)
-            for flag in ("initializing", "may_wait", "moving"):
-                setattr(worker, flag, self.chance())
-            if self.chance(0.2):
-                worker.ClearField("groups")
+        worker.groups[0].gloo = self.chance(0.8)
+        for flag in ("initializing", "may_wait", "moving"):
+            setattr(worker, flag, self.chance())
+        if self.chance(0.2):
+            worker.ClearField("groups")
 
     def hand_over(self, job):
         kind = (
@@ -127,7 +117,7 @@ class WideLog(RandomLog):
                 job=self.name, token=job.rounds.token, hang=pb.Hang(nodes=[worker["node"]], workers=1, still_ms=9)
             )
             hang.suspects.add(rank=self.rng.randint(0, job.rounds.world_size), worker=worker["worker"])
-            if self.version >= 9 and self.chance():
+            if self.chance():
                 hang.doubtful_nodes.append(worker["node"])
         else:
             entry.timers.add(job=self.name, kind="DISCONNECTED", subject=worker["node"], number=job.rounds.token)

@@ -18,7 +18,7 @@ from raftkv.server.state.quotas import PrefixSet
 from raftkv.server.state.quotas.tenant_quotas import MAX_QUOTAS
 from raftkv.server.storage.engine import Table
 from tests.campaigns import campaign
-from tests.server.state.commands import Machine, command, entries, put
+from tests.server.state.commands import MARKER, Machine, command, entries, put
 
 
 def limited(**limits: Any) -> Machine:
@@ -147,6 +147,7 @@ def test_changes_of_the_cluster_itself_are_counted_and_never_rejected() -> None:
     machine.apply(lease_revoke=rpc.LeaseRevokeRequest(ID=7))
     assert used(machine) == (0, 0)
     limit(machine, prefix=b"", max_keys=0)
+    machine.apply(set_job_rules_9=MARKER)
     machine.apply(lease_grant=rpc.LeaseGrantRequest(ID=9, TTL=60))
     assert (
         machine.apply(

@@ -1,18 +1,16 @@
-"""A cluster under load and its training run move from release 0.8 to this version, and back, as docs/operations/upgrades.md allows."""
+"""A cluster under load and its training run move from the last release to this version, as docs/operations/upgrades.md describes."""
 
 import asyncio
-import sys
 from pathlib import Path
 
 import pytest
 
 from raftkv.client import Client
 from raftkv.pb import rpc
-from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.torchrun import rendezvous_flags
-from tests.surface.conftest import release  # noqa: F401  # a fixture
-from tests.surface.releases import ROOT, environment_of
+from tests.surface.conftest import last_release  # noqa: F401  # a fixture
+from tests.surface.releases import ROOT, environment_of, process_of
 from tests.surface.test_rolling_upgrade import OPTIONS, WHILE_DOWN, Load, check, lead
 from tests.torch.agents import Agent, agents
 
@@ -51,39 +49,33 @@ class Training:
         await asyncio.to_thread(self._launches[-1].wait)
 
 
-def process_of(tree, cluster, node):
-    command = [sys.executable, "-P", "-m", "raftkv_cli.main", "serve", *cluster._command(node)[len(cluster.program) :]]
-    return Process(node.name, command, log=node.log, environment=environment_of(tree))
-
-
-async def move_members(tree, cluster, load, training):
+async def upgrade_members(cluster, load, training):
     """Each member returns through a snapshot of the others, and then leads."""
     for node in cluster.nodes:
         assert await asyncio.to_thread(node.process.terminate) == 0
         await load.progress(WHILE_DOWN)
-        node.process = process_of(tree, cluster, node)
+        node.process = process_of(ROOT, cluster, node)
         node.start()
         await load.root.answered([node], rpc.RangeRequest(key=b"/counter"))
         await lead(cluster.nodes, load.root, node)
         await training.progress()
 
 
-async def train_there_and_back(old, cluster, load, training):
-    for agents_run, members_get in ((old, ROOT), (ROOT, old), (old, None)):
-        with training.launch(agents_run):
-            await training.progress()
-            if members_get:
-                await move_members(members_get, cluster, load, training)
-            await training.preempt()
+async def upgrade_members_and_then_agents(old, cluster, load, training):
+    with training.launch(old):
+        await training.progress()
+        await upgrade_members(cluster, load, training)
+        await training.preempt()
+    with training.launch(ROOT):
+        await training.progress()
+        await training.preempt()
 
 
-@pytest.mark.exhaustive
-@pytest.mark.timeout(1500)
-@pytest.mark.parametrize("release", ["bf498e7b"], indirect=True)
-async def test_upgrade_and_downgrade_lose_no_write_and_no_step(release, tmp_path):  # noqa: F811
+@pytest.mark.timeout(900)
+async def test_a_rolling_upgrade_loses_no_write_and_no_step(last_release, tmp_path):  # noqa: F811
     cluster = RaftkvCluster(tmp_path, size=3, options=OPTIONS)
     for node in cluster.nodes:
-        node.process = process_of(release, cluster, node)
+        node.process = process_of(last_release, cluster, node)
     with cluster:
         async with Client(cluster.endpoints, timeout=120) as client, client.lease(60) as lease:
             revision = (await client.put("/large", "x" * 20_000)).header.revision
@@ -92,7 +84,7 @@ async def test_upgrade_and_downgrade_lose_no_write_and_no_step(release, tmp_path
             async with asyncio.TaskGroup() as tasks:
                 watch = tasks.create_task(load.watch(revision))
                 parts = [tasks.create_task(part()) for part in (load.transact, load.add, load.let_leases_expire)]
-                await train_there_and_back(release, cluster, load, training)
+                await upgrade_members_and_then_agents(last_release, cluster, load, training)
                 load.running = False
                 await asyncio.wait(parts)
                 while len(load.events) < len(load.revisions):  # noqa: ASYNC110 (the state of other processes)
@@ -102,5 +94,5 @@ async def test_upgrade_and_downgrade_lose_no_write_and_no_step(release, tmp_path
             undisturbed = Training(cluster, client, tmp_path, "undisturbed")
             with undisturbed.launch(ROOT, total=len(training.steps()), step_s=0):
                 await undisturbed.progress(len(training.steps()))
-    assert training.sources() == [[str(tree)] * 2 for tree in (release, ROOT, release)]
+    assert training.sources() == [[str(tree)] * 2 for tree in (last_release, ROOT)]
     assert training.steps() == undisturbed.steps()
