@@ -12,8 +12,7 @@ from typing import Any, ClassVar, NamedTuple
 from urllib.parse import urlsplit
 
 from raftkv.errors import ConfigError
-from raftkv.setting_text import clean_text as clean_text  # noqa: PLC0414  # importable from here, too
-from raftkv.setting_text import duration_s, not_a_duration
+from raftkv.setting_text import duration_s, is_printable, not_a_duration
 from raftkv.tls.names import is_host
 from raftkv.tls.settings import TLSSettings
 
@@ -378,8 +377,8 @@ class ServerConfig:
         """Validates the settings. Errors name the flag."""
         for setting in fields(self):
             value = getattr(self, setting.name)
-            if isinstance(value, str | Path) and not str(value).isprintable():
-                raise ConfigError(f"--{_flag(setting.name)}: {str(value)!r} has characters that cannot be printed")
+            if isinstance(value, str | Path) and not is_printable(str(value)):
+                raise ConfigError(f"--{_flag(setting.name)}: {str(value)!r} has characters that cannot be printed: remove them")
         for option, choices in self.CHOICES.items():
             if getattr(self, option) not in choices:
                 raise ConfigError(f"--{_flag(option)}: {getattr(self, option)!r} is not one of {', '.join(choices)}")

@@ -1,10 +1,13 @@
 """Parses settings as environment files, shells and editors write them. All times and sizes in text are parsed here."""
 
+import os
 import re
 from fractions import Fraction
 
-_INVISIBLE = dict.fromkeys(map(ord, "\ufeff\u200b\u200c\u200d\u2060"))
-"""Byte order marks and zero-width characters, which editors and web pages leave in text."""
+_MARKS = "\ufeff\u200b\u2060"
+"""Byte order marks and zero-width spaces, which editors and web pages leave around a value."""
+_JOINERS = "\u200c\u200d"
+"""Zero-width joiners, which are part of Persian and Indic spelling, and of emoji."""
 _QUOTES = {'"': '"', "'": "'", "\u201c": "\u201d", "\u2018": "\u2019"}
 _NUMBER = r"[0-9]{1,30}(?:\.[0-9]{0,30})?|\.[0-9]{1,30}"
 _DURATION_PART = re.compile(rf"({_NUMBER})\s*([^\W\d_]+)\s*")
@@ -38,10 +41,33 @@ def clean_text(text: str) -> str:
     Docker passes `"data"` from environment files with its quotes, and Windows files leave `data\r`. Lists may have one item per
     line.
     """
-    text = _BROKEN_LIST.sub(",", text.translate(_INVISIBLE).strip())
+    text = _BROKEN_LIST.sub(",", text.strip().strip(_MARKS).strip())
     while len(text) > 1 and text[-1] == _QUOTES.get(text[0]):
-        text = text[1:-1].strip()
+        text = text[1:-1].strip().strip(_MARKS).strip()
     return text
+
+
+def is_printable(text: str) -> bool:
+    """As `str.isprintable`, but accepts zero-width joiners."""
+    return all(each.isprintable() or each in _JOINERS for each in text)
+
+
+def without_zero_width(text: str) -> str:
+    """Returns the name under which releases up to 0.9 stored the data of a setting."""
+    return "".join(each for each in text if each not in _MARKS + _JOINERS)
+
+
+def misplaced_data(path: str, file: str = "") -> str:
+    """Returns an error text if `path`, or its `file`, is missing, but the path exists without zero-width characters; otherwise ""."""
+    parts = path.split("/")
+    for kept in range(len(parts)):  # the first parts may be the home or working directory, which kept such characters
+        stripped = "/".join([*parts[:kept], *map(without_zero_width, parts[kept:])])
+        if stripped != path and os.path.exists(stripped) and not os.path.exists(os.path.join(path, file)):  # noqa: PTH110, PTH118 (pathlib loads slowly)
+            return (
+                f"{path!r} has no data, but {stripped} exists, which raftkv 0.9 used instead: remove the zero-width characters from "
+                "the setting. If that data belongs to something else, choose another path"
+            )
+    return ""
 
 
 def has_stray_text(password: str) -> bool:

@@ -18,6 +18,7 @@ from raftkv.embed.member import check_certificate, check_members
 from raftkv.embed.secret import check_secret
 from raftkv.errors import ConfigError
 from raftkv.file_times import refresh, refresh_tree
+from raftkv.setting_text import misplaced_data
 
 OPTIONS = tuple(EMBED_OPTIONS)
 SECRET = "RAFTKV_EMBED_SECRET"  # noqa: S105 (its name)
@@ -89,6 +90,9 @@ def embed_settings(job: str, access: Access, given: Mapping[str, Any], label: Ca
         raise ConfigError(f"{label('embed')}: {len(members)} endpoints would run as many members: name three of the hosts")
     port, tls = options["embed_peer_port"], access.tls
     check_members(members, port, secure=secure)
+    for name in ("embed_dir", "embed_checkpoint_list"):
+        if problem := misplaced_data(_absolute(options.text(name))):
+            raise ConfigError(f"{label(name)}: {problem}")
     return EmbedSettings(
         job=job,
         endpoints=tuple(sorted(each.authority for each in members)),

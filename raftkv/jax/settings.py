@@ -17,7 +17,7 @@ from raftkv.client.transport.endpoint import ServerAddress, parse_endpoints
 from raftkv.config import WILDCARDS
 from raftkv.errors import ConfigError
 from raftkv.pb.rendezvous import JobSettings
-from raftkv.setting_text import clean_text
+from raftkv.setting_text import clean_text, without_zero_width
 from raftkv.tls.names import is_host
 
 
@@ -69,7 +69,7 @@ def from_environment(environment: Mapping[str, str] = os.environ) -> ProcessSett
     node = options["node"]
     return ProcessSettings(
         endpoints=access.endpoints,
-        job=_text(environment, "JOB"),
+        job=_job(environment),
         settings=job_settings(low, high, given, _variable),
         requeue_exit_code=requeue_exit_code(given, _variable),
         reopen=options["reopen"],
@@ -94,6 +94,13 @@ def _text(environment: Mapping[str, str], name: str) -> str:
     if not value:
         raise ConfigError(f"RAFTKV_{name} is not set")
     return value
+
+
+def _job(environment: Mapping[str, str]) -> str:
+    job = _text(environment, "JOB")
+    if job != without_zero_width(job):  # such a job would not find the checkpoints that 0.9 has recorded for it
+        raise ConfigError(f"RAFTKV_JOB={job!r} has zero-width characters: write {without_zero_width(job)}")
+    return job
 
 
 def _local_address(environment: Mapping[str, str]) -> str:

@@ -81,6 +81,7 @@ def test_the_environment_names_the_job() -> None:
     ("wrong", "said"),
     [
         ({"RAFTKV_JOB": ""}, "RAFTKV_JOB is not set"),
+        ({"RAFTKV_JOB": "a\u200cb"}, "RAFTKV_JOB='a.u200cb' has zero-width characters: write ab"),
         ({"RAFTKV_MIN_NODES": ""}, "RAFTKV_MIN_NODES is not set"),
         ({"RAFTKV_MIN_NODES": "two"}, "RAFTKV_MIN_NODES=two: write a whole number, at least 1"),
         ({"RAFTKV_MAX_NODES": "1"}, "RAFTKV_MAX_NODES=1 is less than RAFTKV_MIN_NODES=2"),

@@ -19,7 +19,7 @@ import raftkv_cli.server_imports  # before raftkv.config, which imports structlo
 from raftkv import __version__
 from raftkv.config import ServerConfig, parse_words
 from raftkv.errors import ConfigError, RaftKVError
-from raftkv.setting_text import clean_text
+from raftkv.setting_text import clean_text, misplaced_data
 from raftkv_cli.commands.version import VERSION_TEXT
 from raftkv_cli.options.config_file import read_config_file
 from raftkv_cli.options.etcd_flags import IGNORED, apply_feature_gates, read_feature_gates, unsupported_flags
@@ -201,6 +201,7 @@ def serve(context: click.Context, /, **settings: Any) -> None:
     with raftkv_cli.server_imports.quick_imports():
         from raftkv.server.node import run
         from raftkv.server.storage.data_dir import hide_new_files
+        from raftkv.server.storage.files import CURRENT
 
     for line in ignored_variables(os.environ):
         click.echo(f"Warning: {line}", err=True)
@@ -211,6 +212,8 @@ def serve(context: click.Context, /, **settings: Any) -> None:
         settings[interval] = "60s"  # the server prolongs only the default, which it knows by its text
     try:
         config = ServerConfig(**settings)
+        if problem := misplaced_data(str(config.directory), CURRENT):
+            raise click.UsageError(f"--{'data-dir' if config.data_dir else 'name'}: {problem}")
         for line in config.unlikely_values():
             click.echo(f"Warning: {_with_file(context, line)}", err=True)
         hide_new_files()
