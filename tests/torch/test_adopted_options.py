@@ -60,6 +60,7 @@ def test_entry_point_imports_nothing_more():
         ("3", "such as restarts=3"),
         ("job=", "options with values"),
         ("job=a/b", "without slashes"),
+        ("job=a\u200cb", "cannot be printed: remove them"),
         ("port=70000", "port=70000: write"),
         ("hang_timeout=soon", "hang_timeout=soon: write"),
         ("notice_signals=SIGNONE", "SIGNONE"),

@@ -126,7 +126,9 @@ class Launch:
         if options.text("health_check"):
             parse_checks(options.text("health_check"))
         job = options.text("job")
-        if "/" in job or not job.isprintable() or len(job.encode()) > MAX_JOB_BYTES:
+        if not job.isprintable():
+            raise ConfigError(f"{label('job')}={job!r} has characters that cannot be printed: remove them")
+        if "/" in job or len(job.encode()) > MAX_JOB_BYTES:
             raise ConfigError(f"{label('job')}={job}: write a name of at most {MAX_JOB_BYTES} bytes, without slashes")
         return {name: value for name, value in given.items() if name not in IMPLIED}
 
