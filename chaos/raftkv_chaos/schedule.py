@@ -76,7 +76,7 @@ class Schedule:
         return json.dumps({"duration_s": self.duration_s, "faults": [to_json(fault) for fault in self.faults]}, indent=1)
 
     @classmethod
-    def from_json(cls, text: str) -> "Schedule":
+    def from_json(cls, text: str | bytes) -> "Schedule":
         """Parses the result of `to_json`.
 
         Raises:

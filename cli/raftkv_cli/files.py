@@ -1,6 +1,5 @@
 """Files of commands. A path may name a regular file, a pipe or a device; `-` is stdout or stdin."""
 
-import codecs
 import fcntl
 import glob
 import os
@@ -8,6 +7,7 @@ import shutil
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
+from io import BytesIO, TextIOWrapper
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import BinaryIO
@@ -24,12 +24,6 @@ MAX_VALUE_BYTES = 32 * 1024 * 1024
 """No server accepts a longer value, whatever its --max-request-bytes."""
 MAX_TYPED_BYTES = 64 * 1024 * 1024
 """Of requests as text on stdin. No server accepts a longer request."""
-BYTE_ORDER_MARKS = {
-    codecs.BOM_UTF32_LE: "UTF-32",  # begins with the mark of UTF-16
-    codecs.BOM_UTF32_BE: "UTF-32",
-    codecs.BOM_UTF16_LE: "UTF-16",
-    codecs.BOM_UTF16_BE: "UTF-16",
-}
 
 
 def is_regular_file(path: Path) -> bool:
@@ -89,12 +83,8 @@ def stdin_lines(what: str) -> Iterator[bytes]:
         yield line
 
 
-def read_text(path: Path, limit: int = MAX_TEXT_BYTES) -> str:
-    """Returns the text of a file in UTF-8, or with a byte order mark. All line ends become line feeds.
-
-    Raises:
-        ConfigError: the file cannot be read, has more than `limit` bytes, or has another encoding. The error has none of its text.
-    """
+def read_bytes(path: Path, limit: int) -> bytes:
+    """Raises ConfigError if the file cannot be read, or has more than `limit` bytes."""
     try:
         with nullcontext(sys.stdin.buffer) if path == STDIO else path.open("rb") as file:
             data = file.read(limit + 1)
@@ -102,15 +92,19 @@ def read_text(path: Path, limit: int = MAX_TEXT_BYTES) -> str:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from error
     if len(data) > limit:
         raise too_long(path, limit)
-    encoding = next((name for mark, name in BYTE_ORDER_MARKS.items() if data.startswith(mark)), "UTF-8")
+    return data
+
+
+def decode_text(path: Path, data: bytes) -> str:
+    """Decodes the content of a file. All line ends become line feeds. Raises ConfigError, with none of the text."""
     try:
-        text = data.decode(encoding)
+        text = TextIOWrapper(BytesIO(data), encoding="utf-8-sig").read()
     except UnicodeDecodeError as error:
-        line = len(data[: error.start + 1].splitlines())
-        raise ConfigError(f"cannot read {path}: line {line} is not {encoding}; save the file as UTF-8") from None
+        line = len(error.object[: error.start + 1].splitlines())
+        raise ConfigError(f"cannot read {path}: line {line} is not UTF-8; save the file as UTF-8") from None
     if "\0" in text:
-        raise ConfigError(f"cannot read {path}: it is binary, or UTF-16 without a byte order mark; save the file as UTF-8")
-    return text.lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
+        raise ConfigError(f"cannot read {path}: it is binary, or UTF-16; save the file as UTF-8")
+    return text
 
 
 def _open_synced(path: str, flags: int) -> int:

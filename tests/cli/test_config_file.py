@@ -71,14 +71,18 @@ def test_keys_without_effect_are_named(tmp_path: Path) -> None:
         lambda text: text.replace("\n", "\r\n").encode(),
         lambda text: text.replace("\n", "\r").encode(),
         lambda text: text.encode("utf-8-sig"),
-        lambda text: text.encode("utf-16"),
-        lambda text: text.replace(": ", ":\N{NO-BREAK SPACE}").encode(),
     ],
-    ids=["CRLF", "CR", "byte order mark", "UTF-16", "no-break spaces"],
+    ids=["CRLF", "CR", "byte order mark"],
 )
 @pytest.mark.parametrize("text", ["max-txn-ops: 7\nname: 'a'\n", "max-txn-ops = 7\nname = 'a'\n"], ids=["YAML", "TOML"])
 def test_a_file_is_read_as_it_was_saved(tmp_path: Path, text: str, change) -> None:
     assert read(tmp_path / "node", change(text)).max_txn_ops == 7
+
+
+def test_yaml_may_be_utf_16_as_in_etcd_and_toml_may_not(tmp_path):
+    assert read(tmp_path / "NODE.YML", "name: Müller".encode("utf-16")).name == "Müller"
+    with pytest.raises(ConfigError, match="save the file as UTF-8"):
+        read(tmp_path / "node.toml", "name = 'a'".encode("utf-16"))
 
 
 @pytest.mark.parametrize(
@@ -90,8 +94,14 @@ def test_a_file_is_read_as_it_was_saved(tmp_path: Path, text: str, change) -> No
         ("client-transport-security:\n  cert: a\n", "unknown setting cert"),
         ("- name\n- a: b\n", "it must have lines such as `name: a`"),
         ("wal-dir: /wal\n", "--wal-dir: not supported by raftkv"),
-        (b"max-txn-ops: 7\nname: M\xfcller\n", "line 2 is not UTF-8"),
+        (b"max-txn-ops: 7\nname: M\xfcller\n", "position 22: invalid start byte; save the file as UTF-8"),
+        ("name: a\n".encode("utf-32"), "save the file as UTF-8"),
+        ("name:\xa0a\nmax-txn-ops:\xa07\n", "replace the file's no-break spaces"),
+        ("client-transport-security:\n\xa0\xa0cert-file: a\n", r"unknown setting '\xa0\xa0cert-file'"),
+        ("name: a\xa0b\n", r"'a\xa0b' has characters that cannot be printed"),
         (" \n", "is empty"),
+        ("\n".encode("utf-8-sig"), "is empty"),
+        ("\n".encode("utf-16"), "is empty"),
         ("data-dir: a\ndata_dir: b\n", "node.yaml: data-dir is set twice"),
         ("max-learners: 2\nexperimental-max-learners: 3\n", "max-learners is set twice"),
         ("server:\n  name: a\n", "if it is a heading, remove it"),

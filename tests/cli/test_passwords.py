@@ -19,7 +19,7 @@ class OldEtcdCluster(EtcdCluster):
     program = (str(ETCD_3_4),)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
 def test_a_file_is_read_as_it_was_saved(tmp_path, encoding, end):
     (tmp_path / "file").write_bytes(end.join(["# users", "root:sé cret:#", "", " bob :x"]).encode(encoding))
@@ -30,7 +30,8 @@ def test_a_file_is_read_as_it_was_saved(tmp_path, encoding, end):
     ("data", "cause"),
     [
         (b"a:secret\nb:secret\xe9", "line 2 is not UTF-8"),
-        ("a:secret".encode("utf-16-le"), "UTF-16 without"),
+        ("a:secret".encode("utf-16"), "save the file as UTF-8"),
+        ("a:secret".encode("utf-16-le"), "save the file as UTF-8"),
         (b"\n\na secret", "line 3 is not NAME:PASSWORD"),
         (b"a: secret", "line 1 has blanks"),
         (b"a:secret\t", "line 1 has blanks"),

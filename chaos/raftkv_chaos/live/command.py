@@ -230,7 +230,7 @@ async def _run(options: RunOptions, *, keep_data: bool) -> RunOutcome:
 
 def _schedule(path: Path, nodes: int) -> Schedule:
     try:
-        schedule = Schedule.from_json(path.read_text(encoding="utf-8"))
+        schedule = Schedule.from_json(path.read_bytes())
     except ValueError as error:
         raise NoResultError(f"{path}: {error}") from error
     if beyond := [fault for fault in schedule.faults if getattr(fault, "node", 0) not in range(-1, nodes + 1)]:

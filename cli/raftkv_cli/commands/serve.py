@@ -114,7 +114,8 @@ def _read_file(context: click.Context, _parameter: click.Parameter, path: Path |
     for flag, value in read_config_file(path):
         if flag not in flags:
             near = get_close_matches(flag.lower(), flags, n=1)
-            raise ConfigError(f"{path}: unknown setting {flag}" + (f"; did you mean {near[0]}?" if near else ""))
+            shown = flag if flag.isprintable() else repr(flag)
+            raise ConfigError(f"{path}: unknown setting {shown}" + (f"; did you mean {near[0]}?" if near else ""))
         name = flags[flag]
         text = _nanoseconds(path, flag, value) if name in ServerConfig.DURATIONS and value.isdecimal() else value
         if settings.setdefault(name, text) != text:

@@ -13,7 +13,7 @@ from typing import Any
 import yaml
 
 from raftkv.errors import ConfigError
-from raftkv_cli.files import read_text, too_long
+from raftkv_cli.files import decode_text, read_bytes, too_long
 
 MAX_BYTES = 256 * 1024
 """Of a file, also after its aliases are expanded. A file with all flags and their descriptions has a tenth of that."""
@@ -39,16 +39,23 @@ def read_config_file(path: Path) -> list[tuple[str, str]]:
     Raises:
         ConfigError: the file cannot be read, is empty, exceeds MAX_BYTES or MAX_DEPTH, or is neither TOML nor YAML.
     """
-    text = read_text(path, MAX_BYTES).replace("\N{NO-BREAK SPACE}", " ")
-    if not text.strip():
+    data, suffix = read_bytes(path, MAX_BYTES), path.suffix.lower()
+    if not data.strip(_BLANK):
         raise ConfigError(f"{path} is empty")
-    is_toml = path.suffix == ".toml" or (path.suffix not in {".yaml", ".yml", ".json"} and not _YAML_KEY.search(text))
-    document = _toml(path, text) if is_toml else _yaml(path, text)
-    _check_depth(path, document)
-    return list(_settings(document, path))
+    is_toml = suffix == ".toml" or (suffix not in {".yaml", ".yml", ".json"} and not _YAML_KEY.search(data))
+    try:
+        document = _toml(path, decode_text(path, data)) if is_toml else _yaml(path, data)
+        _check_depth(path, document)
+        return list(_settings(document, path))
+    except ConfigError as error:
+        if "\N{NO-BREAK SPACE}".encode() in data:  # the parsers' errors do not show them
+            raise ConfigError(f"{error}; replace the file's no-break spaces with spaces") from error
+        raise
 
 
-_YAML_KEY = re.compile(r"^[\w-]+[ \t]*:(\s|$)", re.MULTILINE)
+_BLANK = b" \t\r\n\0\xef\xbb\xbf\xfe\xff"
+"""The bytes of white space and of byte order marks."""
+_YAML_KEY = re.compile(rb"(^|[\r\n])(\xef\xbb\xbf)?[\w-]+[ \t]*:(\s|$)")
 """Matches keys of YAML, with which no line of TOML starts."""
 _LONG_TOML_KEY = re.compile(
     rf"""(?m)(?:^|[\[{{,])(?:[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+\.){{{MAX_DEPTH}}}"""
@@ -94,21 +101,23 @@ def _toml_advice(text: str, error: str) -> str:
     return f': write {setting[1]} = "VALUE", with straight quotes'
 
 
-def _yaml(path: Path, text: str) -> Any:
+def _yaml(path: Path, data: bytes) -> Any:
     try:
-        return _TextLoader(path, text).get_single_data()
+        return _TextLoader(path, data).get_single_data()
     except yaml.MarkedYAMLError as error:
         line = f"line {error.problem_mark.line + 1}: " if error.problem_mark else ""
         raise ConfigError(f"cannot read {path} as YAML: {line}{error.problem}") from error
-    except yaml.YAMLError as error:
-        raise ConfigError(f"cannot read {path} as YAML: {error}") from error
+    except yaml.reader.ReaderError as error:
+        raise ConfigError(
+            f"cannot read {path} as YAML: position {error.position}: {error.reason}; save the file as UTF-8"
+        ) from error
 
 
 class _TextLoader(yaml.BaseLoader):
     """Returns scalars as strings, because `no` can be a name, and `010` is not 8."""
 
-    def __init__(self, path: Path, text: str) -> None:
-        super().__init__(text)
+    def __init__(self, path: Path, data: bytes) -> None:
+        super().__init__(data)
         self._path = path
         self._depth = 0
         self._sizes: dict[yaml.Node, int] = {}

@@ -8,7 +8,7 @@ from typing import NamedTuple
 import click
 
 from raftkv.setting_text import clean_text, has_stray_text
-from raftkv_cli.files import MAX_TEXT_BYTES, read_text, too_long
+from raftkv_cli.files import MAX_TEXT_BYTES, decode_text, read_bytes, too_long
 from raftkv_cli.options.parameter_types import is_unicode
 from raftkv_cli.processes.signals import keyboard_interrupts
 
@@ -59,7 +59,7 @@ class PasswordLine(NamedTuple):
 def read_passwords(file: Path) -> dict[str, PasswordLine]:
     """Reads lines of NAME:PASSWORD; skips empty lines and comments. Errors name a line by its number, never by its text."""
     found: dict[str, PasswordLine] = {}
-    for number, line in enumerate(read_text(file).split("\n"), 1):
+    for number, line in enumerate(decode_text(file, read_bytes(file, MAX_TEXT_BYTES)).split("\n"), 1):
         name, colon, password = line.partition(":")
         name = clean_text(name)
         if name.startswith("#") or not (name or colon):

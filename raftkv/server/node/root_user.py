@@ -27,8 +27,10 @@ def read_root_password(path: Path) -> str:
     """Returns the file's only line. Raises ConfigError."""
     try:
         password = path.read_text(encoding="utf-8-sig").strip("\r\n")
-    except (OSError, UnicodeError) as error:
-        raise ConfigError(f"--root-password-file: cannot read {path} as UTF-8 text: {error}") from None
+    except OSError as error:
+        raise ConfigError(f"--root-password-file: cannot read {path}: {error.strerror}") from None
+    except UnicodeError:
+        raise ConfigError(f"--root-password-file: cannot read {path}: save the file as UTF-8") from None
     if not 0 < len(password.encode()) <= MAX_PASSWORD_BYTES or not password.isprintable():
         raise ConfigError(f"--root-password-file: {path} must have one line of 1 to {MAX_PASSWORD_BYTES} bytes")
     if has_stray_text(password):
