@@ -115,6 +115,8 @@ def mutants(
 def _read(file: TextIO) -> list[Mutant]:
     try:
         return load_mutants(file.read())
+    except UnicodeDecodeError:
+        raise click.ClickException(f"{file.name}: save the file as UTF-8") from None
     except (ValueError, RecursionError) as error:
         raise click.ClickException(f"{file.name}: {error}") from None
 

@@ -73,7 +73,7 @@ class Case:
         return json.dumps(fields, indent=1)
 
     @classmethod
-    def from_json(cls, text: str) -> "Case":
+    def from_json(cls, text: str | bytes) -> "Case":
         """Parses the result of `to_json`.
 
         Raises:

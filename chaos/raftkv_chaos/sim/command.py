@@ -162,7 +162,7 @@ def sim(  # noqa: PLR0917  (click passes them by name)
 
 def _read_case(file: Path) -> Case:
     try:
-        return Case.from_json(file.read_text(encoding="utf-8"))
+        return Case.from_json(file.read_bytes())
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--case") from error
 
