@@ -24,7 +24,6 @@ MIN_BCRYPT_COST, MAX_BCRYPT_COST = 4, 31
 MILLION = 1_000_000
 DEFAULT_COLLECTOR = "localhost:4317"
 DEFAULT_QUOTA_BYTES = 2 * 1024 * 1024 * 1024
-_AFTER_URL = re.compile(r"(?i)(https?://[^\s,;]+)[\s;]+")
 _BARE_IPV6 = re.compile(r"(?i)(?P<scheme>https?://)?(?P<host>(?:[0-9a-f]*:){2,}?[0-9a-f]*?)(?::(?P<port>[0-9]{4,5}))?/?")
 
 
@@ -55,6 +54,8 @@ def parse_url(text: str, flag: str) -> Url:
     Raises:
         ConfigError: the text is not an http or https URL with a host and a port.
     """
+    if text.count("://") > 1:
+        raise ConfigError(f"--{flag}: {text!r} has several URLs: separate them with commas")
     if bare := _BARE_IPV6.fullmatch(text.strip()):
         example = f"{bare['scheme'] or 'http://'}[{bare['host']}]:{bare['port']}" if bare["port"] else "http://[fd00::1]:2379"
         raise ConfigError(f"--{flag}: {text!r}: an IPv6 address stands in brackets, before the port, as in {example}")
@@ -73,8 +74,8 @@ def parse_url(text: str, flag: str) -> Url:
 
 
 def parse_urls(text: str, flag: str) -> tuple[Url, ...]:
-    """Parses at least one URL, separated by commas, or by blanks where YAML folds several lines into one."""
-    urls = tuple(parse_url(item, flag) for item in _items(text))
+    """Parses at least one URL, separated by commas."""
+    urls = tuple(parse_url(item, flag) for item in parse_words(text))
     if not urls:
         raise ConfigError(f"--{flag}: at least one URL is needed")
     return urls
@@ -91,7 +92,7 @@ def parse_duration(text: str, flag: str) -> float:
 def parse_cluster(text: str, flag: str = "initial-cluster") -> dict[str, tuple[str, ...]]:
     """Parses `a=http://h1:2380,b=http://h2:2380`; returns the peer URLs by name. A member with several URLs has several items."""
     members: dict[str, tuple[str, ...]] = {}
-    for item in _items(text):
+    for item in parse_words(text):
         name, equals, url = item.partition("=")
         if not equals or not name:
             raise ConfigError(f"--{flag}: {item!r} must look like name=http://host:port")
@@ -102,11 +103,6 @@ def parse_cluster(text: str, flag: str = "initial-cluster") -> dict[str, tuple[s
             raise ConfigError(f"--{flag}: {url} is given twice")
         seen.add(url)
     return members
-
-
-def _items(text: str) -> list[str]:
-    """Splits a list whose items end with a URL. Names of members may have blanks and semicolons, URLs cannot."""
-    return [item.strip() for item in _AFTER_URL.sub(r"\1,", text).split(",") if item.strip()]
 
 
 def parse_words(text: str) -> tuple[str, ...]:

@@ -58,13 +58,19 @@ def test_members_may_have_several_urls() -> None:
     }
 
 
-@pytest.mark.parametrize("between", [",", ", ", " ", "\n", ";", ",\n  "])
+@pytest.mark.parametrize("between", [",", ", ", ",\n  "])
 def test_lists_are_read_as_files_and_shells_lay_them_out(between: str) -> None:
     assert [str(url) for url in parse_urls(between.join(["http://h1:1", "http://h2:2"]), "x")] == ["http://h1:1", "http://h2:2"]
     assert parse_cluster(between.join(["node1 a=http://h1:1", "b=http://h2:2"])) == {
         "node1 a": ("http://h1:1",),
         "b": ("http://h2:2",),
     }
+
+
+@pytest.mark.parametrize("between", [" ", "\n", ";"])
+def test_only_commas_separate_urls(between: str) -> None:
+    with pytest.raises(ConfigError, match="separate them with commas"):
+        parse_cluster(f"a=http://h1:1{between}b=http://h2:2")
 
 
 @pytest.mark.parametrize(("named", "given"), [("localhost", "127.0.0.1"), ("127.0.0.1", "localhost")])

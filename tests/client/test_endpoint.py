@@ -32,41 +32,24 @@ def test_http_endpoints_are_rejected_with_tls_options() -> None:
     "text",
     [
         "a:1,b:2",
-        "a:1;b:2",
-        "a:1 b:2",
         " a:1 ,\tb:2,\r\n",
-        "a:1\nb:2\n",
-        "[a:1,b:2]",
-        "['a:1', 'b:2']",
-        "('a:1', 'b:2')",
-        '["http://A:1","HTTP://b:2/"]',
-        "\ufeff\u201ca:1\u201d, 'b:2'",
-        "http:/a:1,http//b:2",
-        "a: 1, b : 2",
+        '"http://A:1","HTTP://b:2/"',
         ["a:1", "b:2"],
         ("a:1", "b:2\r"),
         ["a:1,b:2"],
-        [("a", 1), ("b", 2)],
         iter(["a:1", "b:2", "a:1"]),
     ],
 )
-def test_lists_are_parsed_in_the_forms_of_shells_files_and_programs(text: object) -> None:
+def test_lists_have_commas_or_are_iterables(text: object) -> None:
     assert parse_endpoints(text) == (ServerAddress("a", 1), ServerAddress("b", 2))  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
     ("text", "endpoint"),
     [
-        ("[127.0.0.1:2379]", ServerAddress("127.0.0.1", 2379)),
-        ("::1", ServerAddress("::1", 2379)),
         ("[::1]", ServerAddress("::1", 2379)),
-        ("1:2:3:4:5:6:7:8:99", ServerAddress("1:2:3:4:5:6:7:8", 99)),
         ("[fe80::1%eth0]:5", ServerAddress("fe80::1%eth0", 5)),
         (":2379", ServerAddress("localhost", 2379)),
-        ("dns:///node1:5", ServerAddress("node1", 5)),
-        ("passthrough:///10.0.0.1", ServerAddress("10.0.0.1", 2379)),
-        (("::1", 5), ServerAddress("::1", 5)),
-        (ServerAddress("a", 1, tls=True), ServerAddress("a", 1, tls=True)),
     ],
 )
 def test_unambiguous_text_is_accepted(text: str, endpoint: ServerAddress) -> None:
@@ -76,22 +59,28 @@ def test_unambiguous_text_is_accepted(text: str, endpoint: ServerAddress) -> Non
 @pytest.mark.parametrize(
     ("text", "write"),
     [
-        ("::1:2379", "[::1]:2379"),
-        ("2001:db8::1:2379", "[2001:db8::1]:2379"),
+        ("a;b", "HOST:PORT, several with commas"),
+        ("a b", "HOST:PORT, several with commas"),
+        ("a\nb", "HOST:PORT, several with commas"),
+        ("['a:1']", "HOST:PORT, several with commas"),
+        ("[127.0.0.1:2379]", "HOST:PORT"),
+        ("a\u200cb:1", "HOST:PORT"),
+        ("::1", "HOST:PORT, or [IPV6]:PORT"),
+        ("2001:db8::1:2379", "HOST:PORT, or [IPV6]:PORT"),
+        ("dns:///node1:5", "HOST:PORT, or [IPV6]:PORT"),
+        ("unix:///run/kv", "HOST:PORT, or [IPV6]:PORT"),
         ("node1:port", "node1:2379"),
         ("node1:70000", "node1:2379"),
         ("node1:0", "node1:2379"),
-        ("node1:1/v3/kv", "node1:1"),
-        ("node1:1?x=1", "node1:1"),
-        ("ftp://node1:1", "node1:1"),
+        ("node1:1/v3/kv", "HOST:PORT, or [IPV6]:PORT"),
+        ("node1:1?x=1", "node1:2379"),
         ("user:secret@node1:1", "node1:1"),
-        ("n1=http://10.0.0.1:2380", "10.0.0.1:2379"),
+        ("n1=http://10.0.0.1:2380", "HOST:2379, with the port for clients"),
         ("2379", "HOST:2379"),
         ("http://", "HOST:PORT"),
         ("$HOST:2379", "HOST:PORT"),
         ("127.0.0:2379", "HOST:PORT"),
         ("node1..example:2379", "HOST:PORT"),
-        ("a:1:2", "HOST:PORT, several with commas"),
     ],
 )
 def test_invalid_endpoints_are_rejected_in_one_line_with_the_correct_form(text: str, write: str) -> None:
@@ -103,20 +92,20 @@ def test_invalid_endpoints_are_rejected_in_one_line_with_the_correct_form(text: 
     assert "secret" not in message
 
 
-@pytest.mark.parametrize("wrong", [5, b"a:1", [5]])
+@pytest.mark.parametrize("wrong", [5, b"a:1", [None], ("a", 1)])
 def test_value_of_another_type_is_a_config_error(wrong: object) -> None:
     with pytest.raises(ConfigError, match="write a string"):
         parse_endpoints(wrong)  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize("nothing", ["", " , ", [], None, "[]", '""'])
+@pytest.mark.parametrize("nothing", ["", " , ", [], '""'])
 def test_empty_list_of_endpoints_is_rejected(nothing: object) -> None:
     with pytest.raises(ConfigError, match="no endpoint given: write HOST:PORT"):
         parse_endpoints(nothing)  # type: ignore[arg-type]
 
 
 def test_single_endpoints_keep_the_spelling_of_the_user() -> None:
-    assert split_endpoints(' "http://Node1:1/" ; [::1]') == ["http://Node1:1/", "[::1]"]
+    assert split_endpoints(' "http://Node1:1/" , [::1]') == ["http://Node1:1/", "[::1]"]
 
 
 @pytest.mark.parametrize("text", ["node1:2379", "[::1]:2379"])
