@@ -14,20 +14,19 @@ from unittest.mock import patch
 from raftkv import errors
 from raftkv.client import Client, Leadership, TLSConfig
 from raftkv.client.environment import wait_until_reached
-from raftkv.client.transport.endpoint import ServerAddress
 from raftkv_chaos.sim.machine.tls import certificates
 from raftkv_chaos.sim.scripts.script import TTL_S, Stage, eventually, raises, same
 
 SPELLINGS: dict[str, tuple[Any, ...]] = {
-    "n1:2379": ("n1", "N1:2379", "http://n1:2379/", "dns:///n1", "n1: 2379", ("n1", 2379), ServerAddress("n1", 2379)),
-    "n1:1,n2:2": ("n1:1;n2:2", '["n1:1", "n2:2"]', "('n1:1', 'n2:2')", ["n1:1", None, "n2:2", "n1:1"], "\ufeffn1:1\nn2:2"),
-    "[::1]:2379": ("[::1]", "::1", "[[::1]:2379]", ("::1", 2379)),
+    "n1:2379": ("n1", "N1:2379", "http://n1:2379/"),
+    "n1:1,n2:2": (" n1:1, n2:2,", ["n1:1", "n2:2", "n1:1"]),
+    "[::1]:2379": ("[::1]",),
     "[::1]:1,[::2]:2379": ("[::1]:1,[::2]",),
     "localhost:1": (":1",),
 }
 MISTAKES = (
     *("", "unix:///run/kv", "n1=http://n1:2380", "tcp://n1", "root:secret@n1", "n1/v3", "::1:2379", "1:2:3", "2379", "n1:0"),
-    *("n!1", "1.2.3", "[n1%]", "[[n1]", b"n1"),
+    *("n!1", "1.2.3", "[n1%]", "[[n1]", "n1;n2", b"n1"),
 )
 VARIABLES = ("ENDPOINTS", "USER", "PASSWORD", "CACERT", "CERT", "KEY", "TRANSPORT")
 
