@@ -10,22 +10,13 @@ _JOINERS = "\u200c\u200d"
 """Zero-width joiners, which are part of Persian and Indic spelling, and of emoji."""
 _QUOTES = {'"': '"', "'": "'", "\u201c": "\u201d", "\u2018": "\u2019"}
 _NUMBER = r"[0-9]{1,30}(?:\.[0-9]{0,30})?|\.[0-9]{1,30}"
-_DURATION_PART = re.compile(rf"({_NUMBER})\s*([^\W\d_]+)\s*")
-_SECONDS = {
-    name: seconds
-    for names, seconds in (
-        ("ns nsec nanosecond nanoseconds", Fraction(1, 10**9)),
-        ("us \N{MICRO SIGN}s \N{GREEK SMALL LETTER MU}s usec microsecond microseconds", Fraction(1, 10**6)),
-        ("ms msec millisecond milliseconds", Fraction(1, 1000)),
-        ("s sec secs second seconds", Fraction(1)),
-        ("m min mins minute minutes", Fraction(60)),
-        ("h hr hrs hour hours", Fraction(3600)),
-        ("d day days", Fraction(86_400)),
-        ("w week weeks", Fraction(7 * 86_400)),
-        ("y year years", Fraction(365 * 86_400)),
-    )
-    for name in names.split()
-}
+_DURATION_PART = re.compile(rf"({_NUMBER})([^\W\d_]+)")
+_SECONDS: dict[str, Fraction | int] = {
+    "ns": Fraction(1, 10**9),
+    **dict.fromkeys(("us", "\N{MICRO SIGN}s", "\N{GREEK SMALL LETTER MU}s"), Fraction(1, 10**6)),
+    "ms": Fraction(1, 1000),
+} | {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400, "y": 365 * 86_400}
+"""Go's units, and days, weeks and years."""
 _SIZE = re.compile(rf"({_NUMBER})\s*([a-z]*)")
 _BYTES: dict[str, int] = {"": 1, "b": 1, "byte": 1, "bytes": 1} | {
     prefix + suffix: base**power
@@ -76,7 +67,7 @@ def has_stray_text(password: str) -> bool:
 
 
 def duration_s(text: str, *, bare: str = "") -> float | None:
-    """Returns the seconds in `100ms`, `1h30m`, `5 min`, `7d` or `0`. None: the text is invalid or negative.
+    """Returns the seconds in `100ms`, `1h30m`, `7d` or `0`. None: the text is invalid or negative.
 
     `bare` is the unit of a number without one, such as "s". By default only 0 needs no unit.
     """
@@ -90,10 +81,9 @@ def duration_in(unit: str, text: str, *, bare: str = "") -> Fraction | None:
     if re.fullmatch(_NUMBER, text):
         text += "s" if text == "0" else bare
     parts = _DURATION_PART.findall(text)
-    # systemd reads `M` as months
-    if not parts or _DURATION_PART.sub("", text) or any(name == "M" or name.lower() not in _SECONDS for _, name in parts):
+    if not parts or _DURATION_PART.sub("", text) or any(name not in _SECONDS for _, name in parts):
         return None
-    return sum(Fraction(number) * _SECONDS[name.lower()] for number, name in parts) / _SECONDS[unit]
+    return Fraction(sum(Fraction(number) * _SECONDS[name] for number, name in parts), _SECONDS[unit])
 
 
 def not_a_duration(text: str, likely_unit: str = "") -> str:

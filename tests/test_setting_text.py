@@ -7,14 +7,30 @@ from raftkv.setting_text import duration_s, size_bytes
 from raftkv_cli.options.parameter_types import Seconds, WholeDuration
 
 
-@pytest.mark.parametrize("text", ["5400s", "90m", "1h30m", "1h 30min", " 1.5 Hours ", "5400000 MS", "90\xa0min", "0.0625d"])
+@pytest.mark.parametrize("text", ["5400s", "90m", "1h30m", " 1.5h ", "5400000ms", "5400000000\N{MICRO SIGN}s", "0.0625d"])
 def test_spellings_of_a_duration(text):
     assert duration_s(text) == duration_s(text, bare="ms") == 5400
 
 
 @pytest.mark.parametrize(
     "text",
-    ["", "s", "-1s", "1,5s", "1 000ms", "1h30", "1:30", "5M", "nan", "1.2.3s", "9" * 5000 + "s"],
+    [
+        "",
+        "s",
+        "-1s",
+        "1,5s",
+        "1 000ms",
+        "1h30",
+        "1:30",
+        "5M",
+        "5 min",
+        "5min",
+        "5mm",
+        "1h 30m",
+        "nan",
+        "1.2.3s",
+        "9" * 5000 + "s",
+    ],
     ids=lambda text: text[:9],
 )
 def test_unclear_durations_are_rejected(text):
