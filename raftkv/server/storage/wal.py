@@ -34,6 +34,8 @@ import struct
 from pathlib import Path
 from typing import NamedTuple
 
+import google_crc32c
+
 from raftkv.errors import StorageError
 from raftkv.server.storage.files import log_file, log_files, number_of
 from raftkv.server.storage.wal_end import WalPosition, read_wal_end
@@ -226,7 +228,7 @@ def _size_of_record(data: bytes, offset: int, *, checked: bool) -> int | None:
     end: int = offset + _RECORD.size + length
     if not _FULL <= kind <= _LAST or end > len(data):
         return None
-    if checked and _masked(_crc32c(data[offset + _RECORD.size - 1 : end])) != checksum:  # the type is the header's last byte
+    if checked and _masked(google_crc32c.value(data[offset + _RECORD.size - 1 : end])) != checksum:  # from the type on
         return None
     return end - offset
 
@@ -242,7 +244,7 @@ def _has_flipped_bit(data: bytes, offset: int) -> bool:
         return False
     checksum, length, _ = _RECORD.unpack_from(data, offset)
     checked = data[offset + _RECORD.size - 1 : offset + _RECORD.size + length]
-    actual = _crc32c(checked)
+    actual = google_crc32c.value(checked)
     if (_masked(actual) ^ checksum).bit_count() == 1:
         return True
     difference = actual ^ _unmasked(checksum)
@@ -278,21 +280,7 @@ def _unmasked(masked: int) -> int:
     return (rotated >> 17 | rotated << 15) & 0xFFFFFFFF
 
 
-def _crc32c(data: bytes) -> int:
-    """CRC-32C (RFC 3720, B.4). Takes 0.1 s for a MiB, so only data after the last mark is read with it."""
-    checksum = 0xFFFFFFFF
-    table = _TABLE
-    for byte in data:
-        checksum = checksum >> 8 ^ table[(checksum ^ byte) & 0xFF]
-    return checksum ^ 0xFFFFFFFF
-
-
-def _table_entry(byte: int) -> int:
-    for _ in range(8):
-        byte = byte >> 1 ^ 0x82F63B78 if byte & 1 else byte >> 1
-    return byte
-
-
-_TABLE = tuple(_table_entry(byte) for byte in range(256))
+_TABLE = tuple(google_crc32c.extend(0xFFFFFFFF, bytes([byte])) ^ 0xFFFFFFFF for byte in range(256))
+"""The CRC-32C of each byte, without the inversions at the beginning and the end."""
 _BYTES = {entry >> 24: byte for byte, entry in enumerate(_TABLE)}
 """The table's inverse: the highest byte of an entry is different for each."""

@@ -2,13 +2,14 @@
 
 from pathlib import Path
 
+import google_crc32c
 import pytest
 
 from raftkv.errors import SnapshotFileError
 from raftkv.pb import files as pb
 from raftkv.pb.command import Command
 from raftkv.pb.rpc import AuthUserAddRequest, PutRequest
-from raftkv.server.replica.backup.etcd_wal import _crc32c, read_wal
+from raftkv.server.replica.backup.etcd_wal import read_wal
 
 SEGMENT_BYTES = 64 * 1024
 
@@ -33,12 +34,12 @@ class Log:
 
     def request(self, index: int, request: pb.InternalRaftRequest, *, term: int = 1) -> None:
         entry = pb.Entry(Term=term, Index=index, Data=request.SerializeToString()).SerializeToString()
-        self._checksum = _crc32c(entry, self._checksum)
+        self._checksum = google_crc32c.extend(self._checksum, entry)
         self._append(pb.Record(type=2, crc=self._checksum, data=entry))
 
     def commit(self, index: int) -> None:
         state = pb.HardState(term=1, vote=1, commit=index).SerializeToString()
-        self._checksum = _crc32c(state, self._checksum)
+        self._checksum = google_crc32c.extend(self._checksum, state)
         self._append(pb.Record(type=3, crc=self._checksum, data=state))
 
     def flush(self) -> None:
@@ -67,10 +68,6 @@ def log(tmp_path: Path) -> Log:
 
 def values(log: Log, applied: int) -> list[bytes]:
     return [Command.FromString(entry.data).put.value for entry in read_wal(log.folder, applied)]
-
-
-def test_known_checksum() -> None:
-    assert _crc32c(b"123456789", 0) == 0xE3069283
 
 
 def test_only_entries_after_the_database_are_read(log: Log) -> None:

@@ -4,10 +4,11 @@ import random
 import struct
 from pathlib import Path
 
+import google_crc32c
 import pytest
 
 from raftkv.errors import StorageError
-from raftkv.server.storage.wal import Manifest, _crc32c, _masked, cut_unfinished_end
+from raftkv.server.storage.wal import Manifest, _masked, cut_unfinished_end
 
 BLOCK = 32 * 1024
 FULL, FIRST, MIDDLE, LAST = 1, 2, 3, 4
@@ -16,7 +17,7 @@ MARK = b"\x01\x06synced\x24" + IDENTITY
 
 
 def record(kind: int, payload: bytes) -> bytes:
-    return struct.pack("<IHB", _masked(_crc32c(bytes([kind]) + payload)), len(payload), kind) + payload
+    return struct.pack("<IHB", _masked(google_crc32c.value(bytes([kind]) + payload)), len(payload), kind) + payload
 
 
 def log_of(*payloads: bytes, first: int = 1) -> tuple[bytes, list[int]]:
@@ -54,11 +55,6 @@ def kept(tmp_path: Path, *logs: bytes, first_log: int = 0) -> list[int]:
     assert all(data.startswith(part) for data, part in zip(logs, left, strict=True))
     assert removed == sum(map(len, logs)) - sum(map(len, left))
     return [len(part) for part in left]
-
-
-def test_crc32c_is_that_of_rfc_3720() -> None:
-    assert _crc32c(b"123456789") == 0xE3069283
-    assert _crc32c(bytes(32)) == 0x8A9136AA
 
 
 @pytest.mark.parametrize("tail", [0, 3, 100_000])

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
 
+import google_crc32c
 from google.protobuf.message import DecodeError
 
 from raftkv.errors import SnapshotFileError
@@ -102,7 +103,7 @@ def _messages(path: Path, applied: int, *, last: bool) -> Iterator[pb.Entry | pb
                 message = entry
             elif record.type == _STATE:
                 message = pb.HardState.FromString(record.data)
-            valid = begin + size <= len(data) and (message is None or record.crc == _crc32c(record.data, checksum))
+            valid = begin + size <= len(data) and (message is None or record.crc == google_crc32c.extend(checksum, record.data))
         except DecodeError:
             valid = False
         if not valid:
@@ -148,23 +149,3 @@ def _command(folder: Path, entry: pb.Entry) -> bytes:
                 )
             getattr(command, name).CopyFrom(body)
     return command.SerializeToString() if command.WhichOneof("body") else b""
-
-
-def _crc32c_table() -> list[int]:
-    table = []
-    for value in range(256):
-        for _ in range(8):
-            value = value >> 1 ^ (0x82F63B78 if value & 1 else 0)  # noqa: PLW2901 (the usual form)
-        table.append(value)
-    return table
-
-
-_TABLE = _crc32c_table()
-
-
-def _crc32c(data: bytes, checksum: int) -> int:
-    """CRC-32C (Castagnoli) of data that follows data with this checksum."""
-    checksum ^= 0xFFFFFFFF
-    for byte in data:
-        checksum = checksum >> 8 ^ _TABLE[(checksum ^ byte) & 0xFF]
-    return checksum ^ 0xFFFFFFFF
