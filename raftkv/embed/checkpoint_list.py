@@ -4,7 +4,6 @@ Each run takes the file over with a higher generation. An earlier run that is st
 """
 
 import json
-import os
 import shutil
 import subprocess
 import tempfile
@@ -15,6 +14,7 @@ from typing import NamedTuple
 
 from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
 
+from raftkv.atomic_file import replace_file
 from raftkv.embed.member import Member, free_ports
 from raftkv.embed.process import RAFTKV, command_line
 from raftkv.errors import ConfigError, JobNotFoundError
@@ -60,17 +60,11 @@ def read(path: str, job: str) -> CheckpointList:
 def write(path: str, content: CheckpointList) -> None:
     """Replaces the file atomically. Raises ConfigError."""
     checkpoints = [MessageToDict(each, preserving_proto_field_name=True) for each in content.checkpoints]
-    fresh = Path(f"{path}.{os.urandom(4).hex()}.new")
+    text = json.dumps({"format": FORMAT, **content._asdict(), "checkpoints": checkpoints}, indent=1)
     try:
-        fresh.parent.mkdir(parents=True, exist_ok=True)
-        with fresh.open("x", encoding="utf-8") as file:
-            json.dump({"format": FORMAT, **content._asdict(), "checkpoints": checkpoints}, file, indent=1)
-            file.flush()
-            os.fsync(file.fileno())
-        fresh.replace(path)
+        Path(path).parent.mkdir(parents=True, exist_ok=True)
+        replace_file(Path(path), text.encode())
     except OSError as error:
-        with suppress(OSError):
-            fresh.unlink()
         raise ConfigError(f"cannot write the list of checkpoints {path}: {error.strerror}") from None
 
 

@@ -1,12 +1,12 @@
 """Compares the members of a cluster with the arguments of one `Member`, and changes them where raftkv.membership finds that safe."""
 
 import logging
-import os
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from raftkv.atomic_file import replace_file
 from raftkv.client import BlockingClient, TLSConfig
 from raftkv.clock import SystemClock
 from raftkv.errors import NotAllowedError, RaftKVError
@@ -135,12 +135,7 @@ class Reconciler:
 
 def write_endpoints(file: Path, endpoints: Iterable[str]) -> None:
     """Replaces the file in one step."""
-    fresh = file.with_suffix(f".{os.urandom(4).hex()}.new")
-    try:
-        fresh.write_text("\n".join(sorted(endpoints)))
-        fresh.replace(file)
-    finally:
-        fresh.unlink(missing_ok=True)
+    replace_file(file, "\n".join(sorted(endpoints)).encode())
 
 
 def _has_quorum(client: BlockingClient) -> bool:

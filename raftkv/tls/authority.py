@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from raftkv.atomic_file import replace_file
 from raftkv.errors import ConfigError
 from raftkv.tls.self_signed import CLOCK_SKEW, general_name
 
@@ -81,12 +82,7 @@ class Authority:
         except (ValueError, InvalidSignature):
             raise ConfigError(f"{file} was not issued by {self.files(CA)[0]}") from None
         new = self._sign(issuer, old.subject, old.public_key(), [extension.value for extension in old.extensions])
-        fresh = file.with_suffix(f".{os.urandom(4).hex()}.new")
-        try:
-            _create(fresh, new.public_bytes(Encoding.PEM), 0o644)
-            fresh.replace(file)
-        finally:
-            fresh.unlink(missing_ok=True)
+        replace_file(file, new.public_bytes(Encoding.PEM), mode=0o644)
         return new
 
     def _issue(self, name: str, user: str, *particular: x509.ExtensionType) -> x509.Certificate:

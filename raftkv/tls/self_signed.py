@@ -1,7 +1,6 @@
 """Self-signed certificates (--auto-tls, --peer-auto-tls). They encrypt connections, but do not authenticate the server."""
 
 import ipaddress
-import os
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -13,6 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from raftkv.atomic_file import replace_file
 from raftkv.errors import ConfigError
 
 CLOCK_SKEW = timedelta(hours=1)
@@ -39,8 +39,8 @@ def ensure_certificate(cert_file: Path, key_file: Path, hosts: Iterable[str], *,
         if _is_valid(cert_file, key_file, names, now):
             return
         key = ec.generate_private_key(ec.SECP256R1())
-        _write(key_file, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
-        _write(cert_file, _certificate(key, names, now, years).public_bytes(Encoding.PEM))
+        replace_file(key_file, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), mode=0o600)
+        replace_file(cert_file, _certificate(key, names, now, years).public_bytes(Encoding.PEM), mode=0o600)
     except OSError as error:
         raise ConfigError(f"cannot write a certificate to {folder}: {error.strerror or error}") from error
 
@@ -80,17 +80,3 @@ def _is_valid(cert_file: Path, key_file: Path, names: list[str], now: datetime) 
     except (ValueError, x509.ExtensionNotFound):
         return False
     return certificate.not_valid_after_utc > now and {general_name(name) for name in names} <= set(found)
-
-
-def _write(file: Path, content: bytes) -> None:
-    """Replaces the file atomically."""
-    fresh = file.with_name(f"{file.name}.{os.urandom(4).hex()}.new")
-    descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    try:
-        with open(descriptor, "wb") as opened:  # noqa: PTH123 (a descriptor, for its mode)
-            opened.write(content)
-            opened.flush()
-            os.fsync(opened.fileno())
-        fresh.replace(file)
-    finally:
-        fresh.unlink(missing_ok=True)

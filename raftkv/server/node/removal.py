@@ -6,10 +6,11 @@ last was a member, and only a node with another id joins again, after a quorum h
 
 import asyncio
 import os
-from pathlib import Path
+from functools import partial
 
 import structlog
 
+from raftkv.atomic_file import replace_file
 from raftkv.config import ServerConfig
 from raftkv.errors import RemovedMemberError, StorageError
 from raftkv.membership import Action, Quorum, WithData, decide
@@ -28,13 +29,12 @@ async def record_instance(replica: Replica, config: ServerConfig) -> None:
     """Waits for a leader first, because the member may have been removed while it was down."""
     while not replica.leader:  # noqa: ASYNC110 (once for each start)
         await asyncio.sleep(POLL_S)
+    write = partial(replace_file, config.directory / INSTANCE, config.instance_id.encode(), only_writer=True)
     pause_s = POLL_S
     while True:
         try:
             with sigusr1_blocked():
-                writing = asyncio.get_running_loop().run_in_executor(
-                    None, _write, config.directory / INSTANCE, config.instance_id
-                )
+                writing = asyncio.get_running_loop().run_in_executor(None, write)
             await writing
         except (OSError, RuntimeError) as error:  # the latter: no thread can be started
             if pause_s == POLL_S:
@@ -45,15 +45,6 @@ async def record_instance(replica: Replica, config: ServerConfig) -> None:
             return
         pause_s = min(2 * pause_s, MAX_PAUSE_S)
         await asyncio.sleep(pause_s)
-
-
-def _write(path: Path, text: str) -> None:
-    fresh = path.with_suffix(".new")
-    with fresh.open("w") as file:
-        file.write(text)
-        file.flush()
-        os.fsync(file.fileno())
-    fresh.replace(path)
 
 
 def set_data_aside(config: ServerConfig, removal: RemovedMemberError) -> bool:

@@ -11,6 +11,7 @@ import threading
 from pathlib import Path
 from typing import NamedTuple
 
+from raftkv.atomic_file import replace_file
 from raftkv.server.storage.files import RECORD_HEADER_BYTES, SYNCED, log_file, log_files, number_of
 
 # os.lseek releases the interpreter's lock, and a busy event loop would then keep it for up to 5 ms before each sync.
@@ -88,12 +89,7 @@ class WalEnd:
             synced = self._synced
             if synced == self._recorded or self._descriptor is None:
                 return
-            fresh = self._directory / f"{SYNCED}.new"
-            with fresh.open("wb") as file:
-                file.write(b"%d %d\n" % synced)
-                file.flush()
-                os.fsync(file.fileno())
-            fresh.replace(self._directory / SYNCED)
+            replace_file(self._directory / SYNCED, b"%d %d\n" % synced, only_writer=True)
             self._recorded = synced
 
     def needed_files(self, first: int) -> list[Path]:
