@@ -1,7 +1,6 @@
 """The load of `raftkv check`: concurrent writers at a steady rate, or as fast as possible."""
 
 import asyncio
-import re
 from collections import Counter
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
@@ -15,10 +14,10 @@ from raftkv.client import Client
 from raftkv.errors import RaftKVError
 from raftkv_cli.cli_context import CliContext
 from raftkv_cli.http_get import http_get
+from raftkv_cli.inspection.scrape import Scrape
 
 WRITERS_PER_CLIENT = 100
 """Maximum number of concurrent writes of a client."""
-MEMORY = re.compile(r"^process_resident_memory_bytes (\S+)$", re.MULTILINE)
 
 
 @dataclass(slots=True)
@@ -136,7 +135,7 @@ async def resident_memory(cli: CliContext, when: str) -> float:
         page = await asyncio.to_thread(http_get, cli, endpoint, "/metrics", timeout=cli.settings.command_timeout)
     except OSError as error:
         raise click.ClickException(f"cannot read the metrics of {endpoint}: {error}") from error
-    found = MEMORY.search(page.text)
-    if found is None:
+    found = Scrape.parse(page.text).value("process_resident_memory_bytes")
+    if not found:
         raise click.ClickException(f"Could not read process_resident_memory_bytes {when} the put operations.")
-    return float(found[1])
+    return found

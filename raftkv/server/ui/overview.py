@@ -5,10 +5,10 @@ start of the member. raftkv.server.ui.rates computes recent rates from them.
 """
 
 import json
-import os
 import resource
-from pathlib import Path
 from typing import Final
+
+from prometheus_client import ProcessCollector
 
 from raftkv.clock import unix_time
 from raftkv.errors import MalformedRequestError
@@ -19,7 +19,7 @@ from raftkv.server.replica.metrics import Histogram
 from raftkv.server.rpc.downgrades import API_VERSION
 from raftkv.server.ui.api import Json
 
-PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
+_PROCESS: Final = ProcessCollector(registry=None)
 MAX_BYTES: Final = 64 * 1024
 """Longer overviews of other members are rejected."""
 
@@ -70,10 +70,11 @@ def _state(sources: Sources) -> Json:
 
 
 def _process(sources: Sources, uptime_s: float) -> Json:
+    used = {metric.name: int(metric.samples[0].value) for metric in _PROCESS.collect()}  # only on Linux
     return {
         "uptime_s": round(uptime_s, 1),
-        "memory": _resident_bytes(),
-        "files": _open_files(),
+        "memory": used.get("process_resident_memory_bytes", 0),
+        "files": used.get("process_open_fds", 0),
         "sync": _histogram(sources.replica.metrics.sync_s),
         "lag": _histogram(sources.lag.seconds),
     }
@@ -111,20 +112,6 @@ def _p99(*histograms: Histogram) -> float | None:
 
 def _histogram(histogram: Histogram) -> Json:
     return {"bounds": list(histogram.bounds), "counts": list(histogram.counts)}
-
-
-def _resident_bytes() -> int:
-    try:
-        return int(Path("/proc/self/statm").read_text().split()[1]) * PAGE_BYTES
-    except (OSError, IndexError, ValueError):
-        return 0  # only Linux has this file
-
-
-def _open_files() -> int:
-    try:
-        return len(os.listdir("/proc/self/fd"))  # noqa: PTH208 (only counts the names)
-    except OSError:
-        return 0
 
 
 def pack(values: Json) -> bytes:
