@@ -1,7 +1,6 @@
 """The directory of `snapshot backup`: the names of its files, and which of them are deleted."""
 
 from collections.abc import Sequence
-from contextlib import suppress
 from datetime import datetime, timedelta
 from pathlib import Path
 
@@ -9,8 +8,6 @@ from raftkv.errors import SnapshotFileError
 from raftkv_cli.files import delete_abandoned_parts
 
 _NAMES = "raftkv-[0-9]*Z.snapshot"
-_ABANDONED_AFTER = timedelta(days=1)
-"""For the temporary files of releases up to 0.7, which hold no lock."""
 
 
 def backup_name(directory: Path, time: datetime) -> Path:
@@ -30,13 +27,9 @@ def list_backups(directory: Path) -> list[Path]:
     return sorted(directory.glob(_NAMES), reverse=True)
 
 
-def delete_leftovers(directory: Path, now: datetime) -> None:
+def delete_leftovers(directory: Path) -> None:
     """Deletes the temporary files of killed backups."""
     delete_abandoned_parts(directory, _NAMES)
-    for file in directory.glob(f".{_NAMES}.unchecked*"):
-        with suppress(OSError):
-            if file.stat().st_mtime < (now - _ABANDONED_AFTER).timestamp():
-                file.unlink()
 
 
 def without_highest_revision(expired: Sequence[Path], kept: Sequence[Path]) -> list[Path]:

@@ -3,7 +3,6 @@
 import os
 import signal
 import subprocess
-from datetime import UTC, datetime
 
 import pytest
 
@@ -28,12 +27,11 @@ def test_each_of_two_overlapping_writers_publishes_its_own_data(tmp_path):
 
 def test_only_the_files_of_killed_backups_are_leftovers(tmp_path):
     name = "raftkv-20200101T000000Z.snapshot"
-    kept = {f".{name}.unchecked", ".notes.0123abcd.part", name}
-    for each in (*kept, f".{name}.0123abcd.part", f".{name}.unchecked.part"):
+    kept = {".notes.0123abcd.part", name}
+    for each in (*kept, f".{name}.0123abcd.part"):
         (tmp_path / each).touch()
-    os.utime(tmp_path / f".{name}.unchecked.part", (0, 0))
     with open_part(tmp_path / name) as running:
-        delete_leftovers(tmp_path, datetime.now(UTC))
+        delete_leftovers(tmp_path)
         assert set(tmp_path.iterdir()) == {tmp_path / each for each in (*kept, running.name)}
 
 

@@ -95,7 +95,7 @@ def backup(cli: CliContext, /, *, directory: Path, keep: int) -> None:
         click.echo(f"Warning: cannot change the mode of {directory}: other users can list its files", err=True)
     now = datetime.now(UTC)
     file = backup_name(directory, now)
-    delete_leftovers(directory, now)
+    delete_leftovers(directory)
     earlier = list_backups(directory)  # listed first, so that overlapping backups cannot delete each other
     with cleanup_on_stop(), open_part(file) as part:
         confirmed = run_interruptible(_save(cli, part, etcd_format=False))
