@@ -374,7 +374,9 @@ class ServerConfig:
         for setting in fields(self):
             value = getattr(self, setting.name)
             if isinstance(value, str | Path) and not is_printable(str(value)):
-                raise ConfigError(f"--{_flag(setting.name)}: {str(value)!r} has characters that cannot be printed: remove them")
+                raise ConfigError(
+                    f"--{_flag(setting.name)}: {str(value)!r} has characters that cannot be printed: remove them; for a no-break space, write a space"
+                )
         for option, choices in self.CHOICES.items():
             if getattr(self, option) not in choices:
                 raise ConfigError(f"--{_flag(option)}: {getattr(self, option)!r} is not one of {', '.join(choices)}")
