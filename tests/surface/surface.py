@@ -1,6 +1,7 @@
 """Prints, as JSON, the public interface of the raftkv on the module path, which may be a released one.
 
-Each item has a list of facts. A later version must keep all of them, and add none that begins with "requires".
+Each item has facts. A later version must keep all of them, and add none that begins with "requires". A fact maps to the part that
+it is about, such as `(timeout)` or ` --ttl`: the item's name with this suffix is what the changelog calls a break of that fact.
 Python's objects are inspected at run time, because the methods of the blocking classes do not exist in the source.
 """
 
@@ -39,7 +40,7 @@ MODULES = {
     "raftkv_jepsen.models": None,
     "raftkv_jepsen.testing": None,
 }
-"""The modules that the guides of any release import, and their public names. None: `__all__`."""
+"""The public modules and their names. None: `__all__`."""
 INTEGRATIONS = {
     "raftkv.jax": None,
     "raftkv.torch": None,
@@ -52,53 +53,55 @@ INTEGRATIONS = {
 
 
 def public_items():
-    modules = [importlib.import_module(name) for name in MODULES if find_spec(name.rpartition(".")[0]) and find_spec(name)]
+    modules = [importlib.import_module(name) for name in MODULES if find_spec(name)]
     return {
         f"{each.__name__}.{name}": getattr(each, name) for each in modules for name in MODULES[each.__name__] or each.__all__
     }
 
 
 def class_paths():
-    """As pickles name them. Protobuf's messages have no module."""
-    return [
-        (each.__module__, each.__qualname__) for each in public_items().values() if inspect.isclass(each) and each.__module__
-    ]
+    """As pickles name them, by public name. Protobuf's messages have no module."""
+    classes = {path: each for path, each in public_items().items() if inspect.isclass(each) and each.__module__}
+    return {path: (each.__module__, each.__qualname__) for path, each in classes.items()}
 
 
 def python():
     items = public_items()
     for path, item in items.items():
-        yield path, list(signature(item))
+        facts = dict(signature(item))
         if inspect.isclass(item):
-            public = [name for name, other in items.items() if any(other is base for base in item.__mro__)]
-            yield f"{path} is a", public + [base.__name__ for base in item.__mro__ if base.__module__ == "builtins"]
+            bases = [name for name, other in items.items() if any(other is base for base in item.__mro__)]
+            bases += [base.__name__ for base in item.__mro__ if base.__module__ == "builtins"]
+            facts |= {f"is a {base}": f"({base})" for base in bases}
             for name in {*dir(item), *getattr(item, "__dataclass_fields__", ())}:
                 if not name.startswith("_") or name in {"__enter__", "__aenter__", "__iter__", "__aiter__", "__call__"}:
-                    yield f"{path}.{name}", list(signature(getattr(item, name, None), method=True))
+                    yield f"{path}.{name}", dict(signature(getattr(item, name, None), method=True))
+        yield path, facts
 
 
 def signature(item, *, method=False):
     if isinstance(item, Enum):
-        yield f"value {item.value!r}"
+        yield f"value {item.value!r}", ".value"
     try:
         parameters = list(inspect.signature(item).parameters.values())
     except (TypeError, ValueError):  # not callable, or implemented in C
         return
-    yield "callable"
+    yield "callable", "()"
     if method and parameters and parameters[0].name == "self":
         del parameters[0]
     for position, each in enumerate(parameters):
+        part = f"({each.name})"
         if each.kind in {each.VAR_POSITIONAL, each.VAR_KEYWORD}:
-            yield each.kind.description
+            yield each.kind.description, part
             continue
         name = f"#{position}" if each.kind is each.POSITIONAL_ONLY else each.name
-        yield f"takes {name}"
+        yield f"takes {name}", part
         if each.kind is each.POSITIONAL_OR_KEYWORD:
-            yield f"takes {name} at {position}"
+            yield f"takes {name} at {position}", part
         if each.default is each.empty:
-            yield f"requires {name}"
+            yield f"requires {name}", part
         elif isinstance(each.default, int | float | str | bytes):
-            yield f"default {name}={each.default!r}"
+            yield f"default {name}={each.default!r}", part
 
 
 def protos():
@@ -108,24 +111,25 @@ def protos():
             yield from _types(module.name, described.message_type, described.enum_type)
             for service in described.service:
                 for method in service.method:
-                    yield f"rpc {file.package}.{service.name}/{method.name}", [" ".join(str(method).split())]
+                    yield f"{file.package}.{service.name}/{method.name}", {" ".join(str(method).split()): "()"}
 
 
 def _types(scope, messages, enums):
     for enum in enums:
-        yield f"{scope}.{enum.name}", [f"{value.name}={value.number}" for value in enum.value]
+        yield f"{scope}.{enum.name}", {f"{value.name}={value.number}": f".{value.name}" for value in enum.value}
     for message in messages:
         path = f"{scope}.{message.name}"
-        yield (
-            path,
-            [f"{each.name}={each.number} label {each.label} type {each.type_name or each.type}" for each in message.field],
-        )
+        yield path, {_field(each): f".{each.name}" for each in message.field}
         yield from _types(path, message.nested_type, message.enum_type)
+
+
+def _field(field):
+    return f"{field.name}={field.number} label {field.label} type {field.type_name or field.type}"
 
 
 def commands(command, path):
     context = click.Context(command)
-    yield f"$ {path}", list(_parameters(command.get_params(context)))
+    yield path, dict(_parameters(command.get_params(context)))
     if isinstance(command, click.Group):
         for name in {*command.list_commands(context), *command.commands}:
             yield from commands(command.get_command(context, name), f"{path} {name}")
@@ -134,12 +138,18 @@ def commands(command, path):
 def _parameters(parameters):
     arguments = [each for each in parameters if isinstance(each, click.Argument)]
     for each in parameters:
-        names = [f"argument {arguments.index(each)}"] if each in arguments else [*each.opts, *each.secondary_opts]
-        yield from names
-        yield from (f"{name}={choice}" for name in names for choice in getattr(each.type, "choices", ()))
-        yield from [each.envvar] if isinstance(each.envvar, str) else each.envvar or ()
+        if each in arguments:
+            parts = {f"argument {arguments.index(each)}": f" {each.human_readable_name}"}
+        else:
+            parts = {flag: f" {flag}" for flag in (*each.opts, *each.secondary_opts)}
+        yield from parts.items()
+        for choice in getattr(each.type, "choices", ()):
+            yield from ((f"{name}={choice}", f"{part}={choice}") for name, part in parts.items())
+        for variable in [each.envvar] if isinstance(each.envvar, str) else each.envvar or ():
+            yield variable, f" ${variable}"
         if each.required:
-            yield f"requires {names[0]}"
+            first = next(iter(parts))
+            yield f"requires {first}", parts[first]
 
 
 if __name__ == "__main__":

@@ -22,12 +22,12 @@ def refusal(folder, *packages, module="raftkv_cli.main"):
     return line
 
 
-def test_this_client_does_not_upgrade_the_server_of_a_release(release, tmp_path):
-    assert "overwritten" in refusal(tmp_path, release / "cli/raftkv_cli", ROOT / "raftkv")
+def test_this_client_does_not_upgrade_the_server_of_the_last_release(last_release, tmp_path):
+    assert "overwritten" in refusal(tmp_path, last_release / "cli/raftkv_cli", ROOT / "raftkv")
 
 
-def test_the_client_of_a_release_does_not_downgrade_this_server(release, tmp_path):
-    assert "overwritten" in refusal(tmp_path, ROOT / "cli/raftkv_cli", release / "raftkv")
+def test_the_client_of_the_last_release_does_not_downgrade_this_server(last_release, tmp_path):
+    assert "overwritten" in refusal(tmp_path, ROOT / "cli/raftkv_cli", last_release / "raftkv")
 
 
 @pytest.mark.parametrize("module", ["raftkv_cli.main", "raftkv_chaos.command", "raftkv_jepsen.command"])

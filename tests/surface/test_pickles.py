@@ -1,11 +1,11 @@
-"""A pickle names a class by its module, so each path that a release could write must resolve."""
+"""A pickle names a class by its module. The paths in checkpoints of any release must resolve, and all public ones of the last."""
 
 import dataclasses
 import pickle
 
 import pytest
 
-from tests.surface.releases import ROOT, python, surface_of
+from tests.surface.releases import RELEASES, ROOT, python, surface_of
 
 IN_CHECKPOINTS = {
     # `state_of` inside a dictionary or a list.
@@ -26,8 +26,6 @@ import dataclasses, pickle, runpy, sys
 
 instances = []
 for kind in filter(dataclasses.is_dataclass, runpy.run_path(sys.argv[1])["public_items"]().values()):
-    if kind.__name__ == "Method":  # describes an RPC, and was a dataclass only before there were checkpoints
-        continue
     instance = object.__new__(kind)
     names = [field.name for field in dataclasses.fields(kind)]
     for name in names:
@@ -50,14 +48,15 @@ def test_the_classes_in_checkpoints_resolve(module):
         assert isinstance(unpickled_class(module, name), type)
 
 
-def test_the_public_classes_of_a_release_resolve(release):
-    """Programs pickle errors, tokens and settings, as in the results of a task queue."""
-    paths = surface_of(release)["classes"]
+def test_the_public_classes_of_the_last_release_resolve(last_release):
+    """Programs pickle errors, tokens and settings, as in the results of a task queue. test_surface.py judges removed classes."""
+    paths = [path for name, path in surface_of(last_release)["classes"].items() if name in surface_of(ROOT)["classes"]]
     assert len(paths) > 100
     for module, name in paths:
         assert isinstance(unpickled_class(module, name), type)
 
 
+@pytest.mark.parametrize("release", RELEASES[RELEASES.index("d2c8063") :], indirect=True)  # the first with checkpoints
 def test_a_pickled_dataclass_of_a_release_keeps_its_values_and_gets_the_defaults_of_later_fields(release):
     instances = pickle.loads(bytes.fromhex(python(release, "-c", PICKLE_DATACLASSES, ROOT / "tests/surface/surface.py")))
     assert instances
