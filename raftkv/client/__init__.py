@@ -18,7 +18,6 @@ times: for type checkers (TYPE_CHECKING), for `__getattr__` (_NAMES), and for `f
 
 from typing import TYPE_CHECKING
 
-from raftkv import alias_former_modules
 from raftkv.client.forked import load
 
 if TYPE_CHECKING:
@@ -305,19 +304,3 @@ __all__ = [
     "Watchdog",
     "Worker",
 ]
-
-alias_former_modules(
-    __name__,
-    "blocking_lease",
-    "blocking_rendezvous",
-    "blocking_worker",
-    "job_config",
-    "method",
-    "preemption",
-    "rendezvous",
-    "steps",
-    "subscription",
-    "tls",
-    "transaction",
-    "worker",
-)

@@ -9,7 +9,6 @@ is true if the same request may succeed later. Bugs in raftkv are assertions. Al
 server processes that a program starts: ProcessEndedError, NotReadyError and PortsExhaustedError.
 """
 
-from raftkv import alias_former_modules
 from raftkv.errors.etcd import (
     AuthFailedError,
     AuthNotEnabledError,
@@ -287,7 +286,3 @@ __all__ = [
     "WrongDowngradeFormatError",
     "error_of_status",
 ]
-
-alias_former_modules(
-    __name__, "auth", "calls", "connections", "jobs", "keys", "leases", "members", "node", "quotas", "raft", "recipes"
-)

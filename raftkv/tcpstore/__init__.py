@@ -12,7 +12,7 @@ machine beside the workers, and a failure in the cluster, such as a change of th
 """
 # ruff: noqa: E402 (the check comes before the imports that would fail)
 
-from raftkv import alias_former_modules, require
+from raftkv import require
 
 require("structlog", "the store of torchrun")
 
@@ -20,5 +20,3 @@ from raftkv.tcpstore.endpoint import Endpoint, serve
 from raftkv.tcpstore.keyspace import Namespace
 
 __all__ = ["Endpoint", "Namespace", "serve"]
-
-alias_former_modules(__name__, "space")
