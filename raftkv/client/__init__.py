@@ -22,13 +22,12 @@ from raftkv.client.forked import load
 
 if TYPE_CHECKING:
     from raftkv.client.blocking import BlockingClient
+    from raftkv.client.blocking_holds import BlockingAcquirable, BlockingHeld, BlockingSignal
     from raftkv.client.blocking_recipes import (
-        BlockingAcquirable,
         BlockingBarrier,
         BlockingCounter,
         BlockingDoubleBarrier,
         BlockingElection,
-        BlockingHeld,
         BlockingJob,
         BlockingLeadership,
         BlockingLock,
@@ -38,7 +37,6 @@ if TYPE_CHECKING:
         BlockingReadWriteLock,
         BlockingRegistration,
         BlockingSeat,
-        BlockingSignal,
         BlockingStream,
     )
     from raftkv.client.blocking_watch import BlockingLease, BlockingTreeCache, BlockingWatch
@@ -104,13 +102,12 @@ if TYPE_CHECKING:
 else:
     _NAMES = {
         "raftkv.client.blocking": ("BlockingClient",),
+        "raftkv.client.blocking_holds": ("BlockingAcquirable", "BlockingHeld", "BlockingSignal"),
         "raftkv.client.blocking_recipes": (
-            "BlockingAcquirable",
             "BlockingBarrier",
             "BlockingCounter",
             "BlockingDoubleBarrier",
             "BlockingElection",
-            "BlockingHeld",
             "BlockingJob",
             "BlockingLeadership",
             "BlockingLock",
@@ -120,7 +117,6 @@ else:
             "BlockingQueue",
             "BlockingReadWriteLock",
             "BlockingSeat",
-            "BlockingSignal",
             "BlockingStream",
         ),
         "raftkv.client.blocking_watch": ("BlockingLease", "BlockingTreeCache", "BlockingWatch"),

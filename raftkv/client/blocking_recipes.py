@@ -11,10 +11,7 @@ from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from raftkv.client import forked
-from raftkv.client.blocking_holds import BlockingAcquirable as BlockingAcquirable  # noqa: PLC0414
-from raftkv.client.blocking_holds import BlockingHeld as BlockingHeld  # noqa: PLC0414
-from raftkv.client.blocking_holds import BlockingRecipe, abandon, thread_block
-from raftkv.client.blocking_holds import BlockingSignal as BlockingSignal  # noqa: PLC0414
+from raftkv.client.blocking_holds import BlockingAcquirable, BlockingHeld, BlockingRecipe, abandon, thread_block
 from raftkv.client.blocking_methods import BlockingBlock, blocking, closing, direct, shielded, wrapping
 from raftkv.client.loop_thread import close_on_loop, report_errors, start_on_loop
 from raftkv.errors import InheritedError, LostError

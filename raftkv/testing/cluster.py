@@ -13,11 +13,11 @@ from typing import Any, ClassVar
 
 from raftkv.client import BlockingClient, TLSConfig
 from raftkv.client.environment import Access
-from raftkv.embed.process import IsolatedProcess, Process, as_flags
+from raftkv.embed.process import SERVE, IsolatedProcess, Process, as_flags
 from raftkv.errors import ArgumentError, LeaseNotFoundError, NotAllowedError
 from raftkv.recipes.arguments import LeaseId, whole
 from raftkv.testing.link import Link
-from raftkv.testing.servers import RAFTKV, READY_TIMEOUT_S, Node, Servers
+from raftkv.testing.servers import READY_TIMEOUT_S, Node, Servers
 
 _DELETE_AT_END_OF_INPUT = 'read _; sleep 1; rm -rf -- "$0"'
 """For a process that is killed before `stop`: its pipe closes, and the kernel ends the nodes during the pause."""
@@ -35,7 +35,7 @@ class Cluster(Servers[Node]):
     """
 
     target: ClassVar[str] = "raftkv"
-    program: ClassVar[Sequence[str]] = RAFTKV
+    program: ClassVar[Sequence[str]] = SERVE
     process_type: ClassVar[type[Process]] = IsolatedProcess
     node_type = Node
 

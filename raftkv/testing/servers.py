@@ -24,12 +24,11 @@ from raftkv.client import BlockingClient, TLSConfig
 from raftkv.client.environment import Access
 from raftkv.client.transport.method import MEMBER_LIST, RANGE, STATUS, Method, Response
 from raftkv.clock import SystemClock
-from raftkv.embed.process import SERVE, Process, command_line, member_flags
+from raftkv.embed.process import Process, command_line, member_flags
 from raftkv.errors import ArgumentError, NotAllowedError, NotReadyError, RaftKVError
 from raftkv.pb import rpc
 from raftkv.testing.ports import Ports
 
-RAFTKV = SERVE
 READY_TIMEOUT_S = 60.0
 POLL_S = 0.02
 HINT_AFTER_S = 5.0

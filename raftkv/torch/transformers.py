@@ -41,7 +41,6 @@ from raftkv.torch._survival.finished_step import TrainedWeights
 from raftkv.torch._survival.survivors import Survivor, write_timeout
 from raftkv.training.manifest import Manifest, Progress
 
-NEWEST_TESTED = private.TRANSFORMERS.newest_tested
 _PATTERNS = (f"{PREFIX_CHECKPOINT_DIR}-*/{TRAINER_STATE_NAME}",)
 
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from raftkv.testing.servers import RAFTKV
+from raftkv.embed.process import SERVE
 from raftkv_chaos.live.errors import LiveError
 from raftkv_chaos.rigs.etcd import ETCD
 
@@ -41,7 +41,7 @@ def raftkv() -> Target:
     """Returns the installed raftkv."""
     return Target(
         "raftkv",
-        RAFTKV,
+        SERVE,
         uses_libc=True,
         replaces_itself=True,
         options=("--watch-progress-notify-interval=500ms", "--log-outputs=stderr,/dev/full"),

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import ClassVar
 
-from raftkv.testing.servers import RAFTKV
+from raftkv.embed.process import SERVE
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 
 
@@ -11,7 +11,7 @@ class RaftkvCluster(ServerCluster):
     """Nodes of the installed raftkv, started like any other program."""
 
     target: ClassVar[str] = "raftkv"
-    program: ClassVar[Sequence[str]] = RAFTKV
+    program: ClassVar[Sequence[str]] = SERVE
     default_options: ClassVar[Mapping[str, str]] = {}
 
     def logs_with_stacks(self) -> str:

@@ -15,7 +15,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from enum import Enum
 from typing import NamedTuple
 
-from raftkv.errors import HistoryReplacedError as HistoryReplacedError  # noqa: PLC0414 (programs import it from here, too)
 from raftkv.errors import RaftKVError
 from raftkv.pb import kv, rpc
 

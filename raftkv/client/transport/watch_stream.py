@@ -22,12 +22,13 @@ from raftkv.client.transport.endpoint import ServerAddress
 from raftkv.client.transport.method import WATCH_PATH
 from raftkv.client.transport.reconnecting_stream import ReconnectingStream, StreamContext
 from raftkv.client.transport.retry import MAX_BACKOFF_S
-from raftkv.client.transport.subscription import Bookmark, HistoryReplacedError, Subscription, SubscriptionState
+from raftkv.client.transport.subscription import Bookmark, Subscription, SubscriptionState
 from raftkv.errors import (
     BY_TEXT,
     ClientClosedError,
     Code,
     ConnectError,
+    HistoryReplacedError,
     PermissionDeniedError,
     RaftKVError,
     RequestError,
