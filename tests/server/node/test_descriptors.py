@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.embed.process import Process
 from raftkv.pb import rpc
-from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.harness.raftkv import RaftkvCluster
 

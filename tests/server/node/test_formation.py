@@ -13,8 +13,8 @@ from http import HTTPStatus
 
 import pytest
 
+from raftkv.embed.process import Process
 from raftkv.pb import rpc
-from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.calls import Failure
 from raftkv_chaos.rigs.server_cluster import ServerNode
 from tests.harness.raftkv import RaftkvCluster

@@ -18,7 +18,7 @@ PROGRAM = """
 import fcntl, socket, struct, sys
 from pathlib import Path
 from raftkv.client import BlockingClient
-from raftkv.testing.processes import Process
+from raftkv.embed.process import Process
 
 folder, *hosts = sys.argv[1:]
 if "::1" not in hosts:

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from raftkv import __version__, build
+from raftkv.embed.process import Process
 from raftkv.pb import health, rpc
 from raftkv.testing.ports import Ports
-from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.calls import Caller, Failure
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.conftest import StartCluster

@@ -9,6 +9,7 @@ import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.clock import SystemClock
+from raftkv.embed.process import Process
 from raftkv.pb import rendezvous as pb
 from raftkv.pb import rpc
 from raftkv.pb.rendezvous import JobSettings
@@ -16,7 +17,6 @@ from raftkv.server.replica.leader.job_timers import JobTimers
 from raftkv.server.replica.peer_prober import PeerProber
 from raftkv.server.rpc.job_ends import JobEnds
 from raftkv.server.state.command import LEASE_GRANT, RENDEZVOUS, body
-from raftkv.testing.processes import Process
 from raftkv_chaos.live.preload import Control, build
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.replicas import simulate

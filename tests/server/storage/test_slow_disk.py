@@ -14,11 +14,11 @@ from typing import Any
 import pytest
 
 from raftkv.clock import ManualClock
+from raftkv.embed.process import Process
 from raftkv.pb import rpc
 from raftkv.server.storage.engine import Table
 from raftkv.server.storage.rocks import RocksEngine
 from raftkv.testing.ports import Ports
-from raftkv.testing.processes import Process
 from raftkv_chaos.live import power
 from raftkv_chaos.live.preload import Control, build
 from raftkv_chaos.rigs.calls import Caller, Failure
