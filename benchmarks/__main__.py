@@ -30,7 +30,7 @@ from benchmarks.saturation import LatencyAtRate, run_saturation
 from benchmarks.section import read_section, write_section
 from benchmarks.single_client import run_polite_client
 from benchmarks.summary import lost_rows, main_rows
-from raftkv.testing.processes import ProcessEndedError
+from raftkv.errors import ProcessEndedError
 from raftkv_chaos.rigs.calls import CallFailedError
 from raftkv_chaos.rigs.etcd import EtcdCluster
 from raftkv_chaos.rigs.raftkv import RaftkvCluster

@@ -10,9 +10,9 @@ from pathlib import Path
 
 from benchmarks.load import ToolMissingError
 from raftkv.clock import SystemClock
+from raftkv.embed.process import Process
 from raftkv.errors import NotReadyError
 from raftkv.testing.ports import Ports
-from raftkv.testing.processes import Process
 from raftkv.testing.servers import POLL_S, READY_TIMEOUT_S
 
 JAR = Path("/usr/share/java/zookeeper.jar")

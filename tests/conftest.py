@@ -10,7 +10,7 @@ import pytest
 from hypothesis import settings
 
 import raftkv
-from raftkv.testing.processes import Process
+from raftkv.embed.process import Process
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.campaigns import campaign
 from tests.harness.raftkv import RaftkvCluster

@@ -21,18 +21,18 @@ if TYPE_CHECKING:
     from raftkv.testing.servers import Node
 else:
     _MODULES = {
-        "Cluster": "cluster",
-        "Link": "link",
-        "Node": "servers",
-        "NotReadyError": "servers",
-        "ProcessEndedError": "processes",
+        "Cluster": "raftkv.testing.cluster",
+        "Link": "raftkv.testing.link",
+        "Node": "raftkv.testing.servers",
+        "NotReadyError": "raftkv.errors",
+        "ProcessEndedError": "raftkv.errors",
     }
 
     def __getattr__(name: str) -> object:
         if name not in _MODULES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         require("rocksdict", __name__)
-        return getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)
+        return getattr(import_module(_MODULES[name]), name)
 
 
 __all__ = ["Cluster", "Link", "Node", "NotReadyError", "ProcessEndedError"]

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv.testing.processes import Process
+from raftkv.embed.process import Process
 from raftkv_chaos.live import report
 from raftkv_chaos.live.cluster import LiveNode
 from raftkv_chaos.live.crashes import CrashMonitor

@@ -14,9 +14,9 @@ from raftkv.client.transport.channel import UnaryCall
 from raftkv.client.transport.connection import ConnectionOptions
 from raftkv.client.transport.endpoint import parse_endpoint
 from raftkv.client.transport.http2 import DialOptions, Http2Channel
+from raftkv.embed.process import Process
 from raftkv.errors import ConfigError, ConnectError, ConnectionBrokenError
 from raftkv.testing.ports import Ports
-from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.etcd import ETCD
 from tests.client.scripted import Request, ScriptedServer
 

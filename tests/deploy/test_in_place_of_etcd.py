@@ -14,8 +14,8 @@ import pytest
 import yaml
 
 from raftkv.config import ServerConfig
+from raftkv.embed.process import Process
 from raftkv.testing.ports import Ports
-from raftkv.testing.processes import Process
 from raftkv_cli.commands.serve import ignored_variables, serve
 from raftkv_cli.options.etcd_flags import IGNORED
 from tests.harness.certificates import Authority

@@ -8,8 +8,8 @@ from contextlib import ExitStack, contextmanager
 from importlib.metadata import files
 from pathlib import Path
 
+from raftkv.embed.process import Process
 from raftkv.testing.ports import Ports
-from raftkv.testing.processes import Process
 from tests.torch.agents import CLOCK
 
 NODES = ["n1", "n2", "n3", "n4", "n5"]

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from raftkv.embed.process import Process
 from raftkv.testing.ports import Ports
-from raftkv.testing.processes import Process
 from tests.etcd_clients.programs import CLIENTS
 
 NGINX = shutil.which("nginx", path=CLIENTS / "debian" / "usr" / "sbin") or shutil.which("nginx")

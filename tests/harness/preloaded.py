@@ -21,7 +21,7 @@ from tempfile import TemporaryFile
 from threading import Lock, RLock
 from typing import Any
 
-from raftkv.testing.processes import Process
+from raftkv.embed.process import Process
 from raftkv_cli.root import COMMANDS
 
 ROOT = Path(__file__).parents[2]

@@ -2,7 +2,7 @@
 
 from typing import ClassVar
 
-from raftkv.testing.processes import Process
+from raftkv.embed.process import Process
 from raftkv_chaos.rigs import raftkv
 from tests.harness.preloaded import PreloadedProcess
 

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.embed.process import Process
+from raftkv.errors import ProcessEndedError
 from raftkv.testing.ports import Ports, _in_use
-from raftkv.testing.processes import Process, ProcessEndedError
 from raftkv_chaos.rigs.server_cluster import NotReadyError, ServerCluster
 from tests.harness.preloaded import ForkedCommand
 

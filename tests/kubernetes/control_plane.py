@@ -11,8 +11,8 @@ from typing import Any, Self
 import yaml
 
 from raftkv.clock import SystemClock
+from raftkv.embed.process import Process
 from raftkv.testing.ports import Ports
-from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.harness.certificates import Authority
 from tests.tls.secure import SecureCluster

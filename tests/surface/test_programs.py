@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.testing.processes import Process
+from raftkv.embed.process import Process
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from tests.surface.releases import ROOT, environment_of
 

@@ -9,7 +9,8 @@ from torch.distributed.elastic.rendezvous import RendezvousParameters, Rendezvou
 
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
-from raftkv.torch.handler import create_handler, job_settings
+from raftkv.torch._launch.handler import create_handler
+from raftkv.torch._launch.rdzv_conf import job_settings
 from tests.torch.agents import Agent, agents, wait_until
 
 PROGRAM = Path(__file__).parent / "programs" / "stopping.py"

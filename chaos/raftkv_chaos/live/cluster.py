@@ -13,8 +13,8 @@ from random import Random
 
 from raftkv.client import Client
 from raftkv.clock import Clock
+from raftkv.embed.process import Process
 from raftkv.errors import RaftKVError
-from raftkv.testing.processes import Process
 from raftkv.testing.servers import Node
 from raftkv_chaos.live import power
 from raftkv_chaos.live.errors import LiveError

@@ -16,7 +16,7 @@ from raftkv_chaos.rehearse.testbed import FOLDER, clean_up
 ALWAYS = (
     "torch._dynamo",  # each optimizer imports it
     "torch.distributed.launcher",
-    "raftkv.torch.handler",
+    "raftkv.torch._launch.handler",
     "raftkv.torch.checkpoint",
     "raftkv_chaos.rehearse.worker.recorder",
 )
