@@ -253,20 +253,6 @@ class HeldLease:
     def on_lease_not_found(self) -> None:
         self._lose("the cluster does not know it any more: it has expired or was revoked")
 
-    # --- not used any more; kept because they were public
-
-    def stream_opened(self) -> None:
-        """Called when the keepalive stream is new."""
-        self._renewer.stream_opened()
-
-    def answered(self, ttl: int) -> None:
-        """Called with the TTL in seconds when the server has renewed the lease; 0: the lease does not exist."""
-        self._renewer.on_response(ttl)
-
-    def forsaken(self, error: RaftKVError) -> None:
-        """Called when the keepalive stream has ended for good."""
-        self._renewer.failed(error)
-
     def _on_keepalives_ended(self, error: RaftKVError | None) -> None:
         if error is None:
             self.on_lease_not_found()

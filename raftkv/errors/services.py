@@ -398,16 +398,6 @@ class HeldAlreadyError(RecipeError):
         self.name = name
 
 
-class ForeignKeyError(RecipeError):
-    """No longer raised; kept for programs that catch it. Recipes ignore other keys under their names."""
-
-    def __init__(self, key: bytes) -> None:
-        super().__init__(
-            f"{key!r} does not belong to a waiting client, because it has no lease: do not store data under the names of locks"
-        )
-        self.key = key
-
-
 class NotAcquiredError(RecipeError):
     """Another client holds the lock, and the caller does not wait (`blocking=False`)."""
 

@@ -59,9 +59,9 @@ async def run_checks(checks: Sequence[Check], *, grace_s: float = GRACE_S) -> li
     return [task.result() for task in running]
 
 
-def failures(results: Sequence[CheckResult] = (), *, findings: Sequence[CheckResult] = ()) -> list[str]:
-    """Returns one line for each failed check. `findings` is the earlier name of `results`."""
-    return [f"{result.check}: {result.text}" for result in results or findings if not result.passed]
+def failures(results: Sequence[CheckResult] = ()) -> list[str]:
+    """Returns one line for each failed check."""
+    return [f"{result.check}: {result.text}" for result in results if not result.passed]
 
 
 async def _run(check: Check, grace_s: float) -> CheckResult:
@@ -75,7 +75,7 @@ async def _run(check: Check, grace_s: float) -> CheckResult:
 
     def run_check() -> None:
         try:
-            result = getattr(check, "run" if hasattr(check, "run") else "look")()  # `look` in checks for the first release
+            result = check.run()
         except Exception as error:  # noqa: BLE001 - otherwise the caller would wait, and report a timeout
             result = CheckResult(check.name, passed=False, text=f"{type(error).__name__}: {error}")
         if not loop.is_closed():

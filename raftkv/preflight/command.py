@@ -36,8 +36,6 @@ class CommandCheck:
                 return CheckResult(self.name, passed=False, text=f"cannot be run: {error.strerror}")
             return CheckResult(self.name, passed=status == 0, text=self._text(status), output=_end_of(output))
 
-    look = run  # its name in the first release
-
     def _run(self, output: IO[bytes]) -> int | None:
         """Returns the exit status, or None after a timeout."""
         with subprocess.Popen(  # noqa: S603 (the operator chooses the command)

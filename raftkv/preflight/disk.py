@@ -41,8 +41,6 @@ class DiskCheck:
         except OSError as error:
             return self._result(f"{error.strerror}", passed=False)
 
-    look = run  # its name in the first release
-
     def _measure(self, free_gib: float) -> CheckResult:
         block = os.urandom(BLOCK_BYTES)
         with tempfile.NamedTemporaryFile(dir=self.folder, prefix=".raftkv-check-") as file:

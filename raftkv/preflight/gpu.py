@@ -54,8 +54,6 @@ class GpuCheck:
                 break
         return found if isinstance(found, CheckResult) else self._check_rows(found, "no GPU")
 
-    look = run  # its name in the first release
-
     def _query(self, fields: Sequence[str]) -> list[dict[str, str]] | CheckResult:
         """Returns one row for each GPU, or the failure."""
         command_line = [*self.command, f"--query-gpu={','.join(fields)}", "--format=csv,noheader,nounits"]

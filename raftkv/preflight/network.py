@@ -44,8 +44,6 @@ class NetworkCheck:
         text = f"{reached} of {len(endpoints) + len(others)} reached" + (f": {'; '.join(lost[:5])}" if lost else "")
         return CheckResult(self.name, passed=has_quorum and has_peers, text=text)
 
-    look = run  # its name in the first release
-
     def _connect(self, address: Address, *, may_refuse: bool = False) -> str:
         """Connects to an address. Returns the problem, or an empty string. `may_refuse`: a refused connection is no problem."""
         try:

@@ -54,7 +54,7 @@ def test_lock_is_handed_over_between_raftkv_and_etcdctl(
 
 
 def test_program_runs_while_the_lock_is_held_and_gives_its_exit_code(cluster: ServerCluster, client: BlockingClient) -> None:
-    script = "env | grep ETCD_LOCK_; echo $RAFTKV_TOKEN; exit 7"
+    script = "env | grep ETCD_LOCK_; echo $RAFTKV_LOCK_TOKEN; exit 7"
     with CommandLine(RAFTKV, cluster.endpoints, "lock", "job", "--", "sh", "-c", script) as holding:
         code, output, error_text = holding.end()
     assert (code, error_text) == (7, b"")

@@ -64,7 +64,7 @@ def hand_over(
         if force:
             await _evict(client, holder)
         elif not await _request(client, holder, timeout):
-            state = "Its work may still be stopping, or it ignores the request, as clients of etcd and of earlier versions do"
+            state = "Its work may still be stopping, or it ignores the request, as clients of etcd do"
             if work := (await find_stopping(client, [holder])).get(holder.key):
                 state = f"It is stopping, and waits for {work}"
             raise click.ClickException(

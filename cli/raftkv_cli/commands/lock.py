@@ -273,12 +273,10 @@ async def _run_task(cli: CliContext, client: "Client", held: "Held", signals: Si
         cli.show(await client.range(held.key))
         await holding.hold_until_signal(held, signals, task.health)
         return 0
-    token = held.token.encode().encode()
     variables = {
         "ETCD_LOCK_KEY": held.key,
         "ETCD_LOCK_REV": b"%d" % int(held.token),
-        "RAFTKV_LOCK_TOKEN": token,
-        "RAFTKV_TOKEN": token,  # the name of earlier versions
+        "RAFTKV_LOCK_TOKEN": held.token.encode().encode(),
     }
     program = Program(task.program, variables, task.grace)
     return await holding.run(held, signals, program, lambda: holding.kept_alive(client, held.lease, task.delay), task.health)

@@ -28,7 +28,6 @@ def test_a_program_in_two_locks_sees_the_inner_one(node: ServerCluster) -> None:
     assert code == 0
     assert variables[b"ETCD_LOCK_KEY"].startswith(b"inner/")
     assert variables[b"RAFTKV_LOCK_TOKEN"].startswith(variables[b"ETCD_LOCK_REV"] + b"@")
-    assert variables[b"RAFTKV_TOKEN"] == variables[b"RAFTKV_LOCK_TOKEN"]
 
 
 def test_a_waiting_command_names_the_key_that_it_waits_for(node: ServerCluster) -> None:

@@ -14,10 +14,7 @@ ROOT = str(Path(__file__).parents[3])
 WITHOUT_ROW = {
     "only the client itself calls it": (
         "GrpcioOptions.uses_proxy",
-        "HeldLease.answered",
-        "HeldLease.forsaken",
         "HeldLease.on_lease_not_found",
-        "HeldLease.stream_opened",
         "Signal.clear",
         "TLSConfig.context",
     ),
