@@ -41,7 +41,7 @@ ARGUMENTS = {name: USUAL[name] for name in ("job", "node", "password")}
 ARGUMENTS |= {name: values for names, values in _BY_NAMES.items() for name in names.split()}
 ODD = (None, -1, 0, 0.5, 2**64, nan, True, "", "2", "\ud800", b"\xff", bytearray(b"x"), ["x"])
 ODD_SHARE = 0.04
-NOT_CALLED = frozenset({"auth_enable", "job", "preemption", "store", "answered", "on_lease_not_found", "stream_opened"})
+NOT_CALLED = frozenset({"auth_enable", "job", "preemption", "store", "on_lease_not_found"})
 """They lock out the other clients, read the environment, handle signals, or are meant for the client's own use."""
 FAVOURITES = ("lock", "semaphore", "read_write_lock", "election", "elector", "queue", "party", "lease", "watch", "rendezvous")
 """Their results have many methods and states."""
