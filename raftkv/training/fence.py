@@ -62,11 +62,11 @@ class Fence:
         """Writes nothing. `is_of_this_cluster` is called at most once, here; it returns None if it has no evidence."""
         self._claims_path = storage.job_file(folder, "claims", job)
         self._number_path = storage.job_file(folder, "world", job)
-        """The only file that raftkv 0.2 reads and writes."""
+        """Has the `number` of the world that claimed last."""
         self._has_claimed = False
         self.number = token
         """For the names of checkpoints. `claim` raises it above the numbers of earlier clusters."""
-        claims, self._known_number = self._claims(), self._number()
+        claims = self._claims()
         self._mine = Claim(claims[-1].generation + 1 if claims else 1, now(), token, round_number, node, agent)
         self._lost = bool(claims) and self._was_replaced(claims, is_of_this_cluster)
 
@@ -79,10 +79,7 @@ class Fence:
 
     def is_lost(self) -> bool:
         """Whether a later world has claimed the folder. Raises OSError if this world's claim has become unreadable."""
-        number, claims = self._number(), self._claims()  # `claim` writes them in the opposite order
-        latest = claims[-1] if claims else self._mine
-        by_earlier_release = latest == self._mine and self._known_number != number > self.number
-        self._lost |= latest > self._mine or by_earlier_release
+        self._lost |= any(claim > self._mine for claim in self._claims())
         return self._lost
 
     def claim(self) -> None:

@@ -56,14 +56,12 @@ def test_world_that_starts_after_its_successor_has_lost(world):
     assert world(6, "a", same_cluster=True).is_lost()
 
 
-def test_worlds_of_release_0_2_are_ordered_through_their_file(world, tmp_path):
+def test_number_exceeds_that_in_a_folder_without_claims(world, tmp_path):
     file = tmp_path / ".raftkv-world-job"
     file.write_text("6\n")
     fence = world(6, "a")
     fence.claim()
-    assert (int(file.read_text()), fence.is_lost()) == (7, False)
-    file.write_text("12\n")
-    assert fence.is_lost()
+    assert (fence.number, int(file.read_text()), fence.is_lost()) == (7, 7, False)
 
 
 @pytest.mark.parametrize("content", [b"", b"\xff", b"7", b"[[1]]", b'{"a": 1}', b"[null]"])
