@@ -9,7 +9,6 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -20,13 +19,7 @@ Creator = Callable[[Any], Any]
 
 
 def get_handler() -> Callable[[Any], Any]:
-    """Returns the function that makes a handler from torch's RendezvousParameters.
-
-    Also registers `raftkv://`, because programs that load this plugin could always use it without importing raftkv.torch.
-    """
-    if (schemes := sys.modules.get("torch.distributed.rendezvous")) is not None:
-        with suppress(RuntimeError):  # already registered
-            schemes.register_rendezvous_handler("raftkv", _rendezvous)
+    """Returns the function that makes a handler from torch's RendezvousParameters."""
     if wants_adoption():
         _wrap_backends()
         return partial(_adopt, _create_handler)
@@ -81,9 +74,3 @@ def _create_handler(parameters: Any) -> Any:
     from raftkv.torch._launch.handler import create_handler  # noqa: PLC0415  # see the module's docstring
 
     return create_handler(parameters)
-
-
-def _rendezvous(url: str, **options: Any) -> Any:
-    from raftkv.torch.init_method import rendezvous  # noqa: PLC0415  # as above
-
-    return rendezvous(url, **options)

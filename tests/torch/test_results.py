@@ -162,14 +162,13 @@ def test_error_that_the_caller_is_handling_is_no_failure_of_the_job(job, launch)
     assert job.status().outcome == pb.SUCCEEDED
 
 
-def test_torch_loads_the_plugin_without_the_rest_of_raftkv(endpoints):
+def test_torch_loads_the_plugin_without_the_rest_of_raftkv():
     program = """
 import sys, torch.distributed.checkpoint
 from torch.distributed.elastic.rendezvous import RendezvousParameters, rendezvous_handler_registry as registry
 print([name for name in sys.modules if name.startswith("raftkv.") and not name.startswith("raftkv._")])
-torch.distributed.init_process_group("gloo", init_method=f"raftkv://{sys.argv[1]}/plugin", rank=0, world_size=1)
 print(registry.create_handler(RendezvousParameters("raftkv", "127.0.0.1:1", "job", 1, 1)).get_backend())
 """
-    done = subprocess.run([sys.executable, "-c", program, endpoints], capture_output=True, text=True, check=True)
-    assert [line for line in done.stdout.splitlines() if "Gloo" not in line] == ["[]", "raftkv"]
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert done.stdout.splitlines() == ["[]", "raftkv"]
     assert "Traceback" not in done.stderr
