@@ -88,7 +88,7 @@ spec:
             - name: POD
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            # A removed member stays out until its pod is created anew, as by a scale-up. Earlier images would reject the flag.
+            # A removed member stays out until its pod is created anew, as by a scale-up.
             - name: RAFTKV_INSTANCE_ID
               valueFrom:
                 fieldRef: {fieldPath: metadata.uid}

@@ -63,11 +63,6 @@ def test_a_restore_into_several_members_is_refused():
     assert "needs replicas=1" in helm("template", "kv", CHART, RESTORE, "--set=replicas=3").stderr
 
 
-def test_an_upgrade_that_keeps_the_last_image_passes_it_no_unknown_flag():
-    assert "--instance-id" not in rendered("--set=image.tag=0.2.0")
-    assert "set image.tag" in helm("template", "kv", CHART, SECURE, "--set=image.tag=0.2.0").stderr
-
-
 def test_user_and_group_can_be_left_to_the_platform():
     assert "runAsUser: 1000680000\n" in rendered("--set=runAsUser=1000680000")
     text = rendered(SECURE, BACKUP, "--set=runAsUser=,fsGroup=")

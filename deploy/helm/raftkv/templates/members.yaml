@@ -1,8 +1,5 @@
 {{- $tls := .Values.tls.secretName }}
 {{- $auth := .Values.auth.rootPasswordSecretName }}
-{{- if and $auth (eq (toString .Values.image.tag) "0.2.0") }}
-{{- fail "with auth.rootPasswordSecretName, this chart needs an image of 0.3.0 or later: build it, and set image.tag" }}
-{{- end }}
 {{- $restore := (.Values.restore).snapshot }}
 {{- $scheme := include "raftkv.scheme" . }}
 {{- $domain := include "raftkv.domain" . }}
@@ -53,7 +50,7 @@ spec:
             - name: POD
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            # A removed member stays out until its pod is created anew, as by a scale-up. Earlier images would reject the flag.
+            # A removed member stays out until its pod is created anew, as by a scale-up.
             - name: RAFTKV_INSTANCE_ID
               valueFrom:
                 fieldRef: {fieldPath: metadata.uid}
