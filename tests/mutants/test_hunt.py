@@ -15,7 +15,7 @@ from click.testing import CliRunner
 from raftkv_chaos.mutants import command, table
 from raftkv_chaos.mutants.campaign import Find, MutantOutcome, SearchBudget, campaign
 from raftkv_chaos.mutants.catalogue import MUTANTS, mutant
-from raftkv_chaos.mutants.finders import ALIASES, RIG_FINDERS, finder, kind_of
+from raftkv_chaos.mutants.finders import RIG_FINDERS, finder, kind_of
 from raftkv_chaos.mutants.hunt import ROOT, HuntResult
 from raftkv_chaos.mutants.mutant import Edit, load_mutants
 from raftkv_chaos.mutants.planting import pass_to_children
@@ -171,11 +171,6 @@ def test_the_manual_counts_by_what_bugs_were_found_and_names_the_others():
     outcomes = [MutantOutcome(mutant(identifier), find) for identifier, find in finds.items()]
     text = " ".join(page([*outcomes, MutantOutcome(mutant("D6"), Find("raft", 0, ""), verified=False)]).split())
     assert "Of 4 bugs, the checks find 2: the simulator 1, the rigs 0 and the tests 1. Not found: D4. Not verified" in text
-
-
-def test_the_finders_of_earlier_releases_have_successors():
-    assert {kind_of(name) for name in ALIASES} == {"simulator", "tests"}
-    assert all((ROOT / name.removeprefix("tests:")).exists() for name in ALIASES.values() if kind_of(name) == "tests")
 
 
 def test_a_bug_from_a_file_is_hunted_in_all_workloads():

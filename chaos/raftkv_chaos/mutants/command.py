@@ -11,7 +11,7 @@ from typing import TextIO
 import click
 
 from raftkv_chaos.mutants.campaign import CampaignError, Find, MutantOutcome, SearchBudget, campaign
-from raftkv_chaos.mutants.finders import ALIASES, FINDERS
+from raftkv_chaos.mutants.finders import FINDERS
 from raftkv_chaos.mutants.hunt import ROOT
 from raftkv_chaos.mutants.mutant import Mutant, load_mutants
 from raftkv_chaos.mutants.table import load_record, page, report, save_record, summary
@@ -141,7 +141,7 @@ def _is_stale(recorded: Find | None, find: Find | None) -> bool:
 
 def _checked(finders: tuple[str, ...]) -> tuple[str, ...]:
     for name in finders:
-        if name not in FINDERS | ALIASES and not (name.startswith("tests:") and (ROOT / name[6:].partition("::")[0]).exists()):
+        if name not in FINDERS and not (name.startswith("tests:") and (ROOT / name[6:].partition("::")[0]).exists()):
             raise click.BadParameter(
                 f"{name} is not {', '.join(FINDERS)} or tests:PATH with a path that exists", param_hint="--finder"
             )

@@ -33,18 +33,6 @@ FINDERS = RIG_FINDERS | {
     "swarm": "short runs of the simulator with few kinds of clients, which favour some of their options",
 }
 """A description of each finder. There is also `tests:PATH`, which runs a folder, a file or one test (`FILE::NAME`)."""
-ALIASES = {
-    "cluster": "sim",
-    "failing": "sim",
-    "lease": "sim",
-    "service": "api",
-    "keys": "api",
-    "steady": "tests:tests/server/raft",
-    "watch": "tests:tests/server/watch",
-    "disk": "tests:tests/server/storage/test_log.py",
-    "directory": "tests:tests/server/storage/test_directory.py",
-}
-"""The finders of earlier releases, and their successors."""
 
 
 class FailedTestError(AssertionError):
@@ -57,7 +45,6 @@ class FailedTestError(AssertionError):
 
 def kind_of(name: str) -> str:
     """Returns one of KINDS. Raises KeyError if the finder does not exist."""
-    name = ALIASES.get(name, name)
     if name.startswith("tests:"):
         return TESTS
     if name not in FINDERS:
@@ -67,7 +54,6 @@ def kind_of(name: str) -> str:
 
 def finder(name: str) -> Finder:
     """Imports a finder. Raises KeyError if it does not exist."""
-    name = ALIASES.get(name, name)
     if (kind := kind_of(name)) == RIGS:
         return partial(import_module(f"{__name__}.{name}").find)
     return partial(import_module(f"{__name__}.{'suite' if kind == TESTS else 'sim'}").find, name.removeprefix("tests:"))
