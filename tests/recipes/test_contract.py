@@ -1,4 +1,4 @@
-"""The contract of a hold under virtual time, with and without the inference for released programs."""
+"""The contract of a hold under virtual time."""
 
 import asyncio
 from contextlib import suppress
@@ -16,7 +16,6 @@ from raftkv.recipes.lock import Lock
 from raftkv.recipes.party import Party
 from raftkv.recipes.queue import Queue
 from raftkv.recipes.requests import put, txn
-from tests.recipes.inference import inference  # noqa: F401 - a fixture
 from tests.recipes.memory_cluster import cancelled, client, settle, simulate, spawn
 
 
@@ -36,7 +35,9 @@ def test_each_private_name_exists():
     assert private_names.missing() == []
 
 
-def test_a_python_that_lacks_a_private_name_gets_the_plain_contract(monkeypatch):
+def test_a_python_that_lacks_a_private_name_gets_the_plain_contract(monkeypatch, request):
+    private_names.enabled.cache_clear()
+    request.addfinalizer(private_names.enabled.cache_clear)
     monkeypatch.delattr(asyncio.tasks, "_GatheringFuture")
     assert private_names.missing() == ["_children"]
     assert not private_names.enabled()
@@ -107,7 +108,7 @@ def test_only_a_function_that_could_be_for_0_3_is_cancelled_as_after_a_loss(caus
             await cancelled(leading)
         return bool(finished)
 
-    assert simulate(scenario) == (stop_timeout is not None or not private_names.enabled())
+    assert simulate(scenario) == (stop_timeout is not None)
 
 
 @pytest.mark.parametrize(("cause", "seconds"), [("resign", 10), ("request", 103)])
@@ -348,7 +349,7 @@ def test_a_block_that_awaits_the_release_of_its_lock_continues(through):
     async def scenario(cluster):
         async with client(cluster) as sessions, Lock(sessions, "x", stop_timeout=60) as held:
             await through(release(held))
-            await settle(100 if private_names.enabled() else 2)
+            await settle(100)
 
     simulate(scenario)
 

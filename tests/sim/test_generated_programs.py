@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 import raftkv.client
 from raftkv.client.recipe_methods import RecipeMethods, WaitingKV
-from raftkv.recipes._compat import Callers, Pollers, enabled
+from raftkv.recipes._compat import Callers, Pollers
 from raftkv.recipes.delivery import Delivery
 from raftkv.recipes.tree_cache import TreeCache
 from raftkv.recipes.work import Work
@@ -87,14 +87,6 @@ def test_every_method_of_a_blocking_recipe_is_one_that_the_models_draw():
 def test_programs_pass(first):
     result = CliRunner().invoke(programs, ["--seeds", f"{first}..{first + 20}"])
     assert result.exit_code == 0, result.output
-
-
-@pytest.mark.parametrize("first", range(0, campaign(20, 5000), 20))
-def test_programs_within_the_contract_pass_without_inference(first, monkeypatch, request):
-    monkeypatch.setenv("_RAFTKV_CONTRACT_ONLY", "1")
-    enabled.cache_clear()
-    request.addfinalizer(enabled.cache_clear)
-    test_programs_pass(first)
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,6 @@
 
 import asyncio
 import concurrent.futures
-import os
 import sys
 from contextlib import ExitStack
 from functools import cache
@@ -38,5 +37,5 @@ def missing() -> list[str]:
 
 @cache
 def enabled() -> bool:
-    """False: programs get only the contract. Tests set the variable."""
-    return not os.environ.get("_RAFTKV_CONTRACT_ONLY") and not missing()
+    """False: programs get only the contract."""
+    return not missing()

@@ -13,7 +13,6 @@ from raftkv.client import Client, HealthCheck, Watchdog
 from raftkv.errors import LostError
 from raftkv.recipes.key_names import HAND_OVER
 from tests.client.programs import run
-from tests.recipes.inference import inference  # noqa: F401 - a fixture
 
 
 @pytest.mark.parametrize("form", ["function", "elector"])

@@ -10,7 +10,6 @@ from math import inf
 from typing import Any
 
 from raftkv.errors import HeldAlreadyError, LostError
-from raftkv.recipes import _compat
 from raftkv.recipes.held import REQUESTED
 from raftkv_chaos.sim.programs.health import CHECKS, HealthModel
 from raftkv_chaos.sim.programs.holds import CLEAN_UPS_S, SLOW_CLEAN_UP_S, WHOSE, Hold
@@ -218,7 +217,7 @@ class ElectionModel(HealthModel):
 
         async def poll() -> None:
             for _ in range(POLLS):
-                if declares or not _compat.enabled():
+                if declares:
                     with self.use(elector, "working")() as leadership:
                         if leadership is not None:
                             await self.run_piece(task, hold_of(leadership), seconds=piece, clean_up=0.2, releases=False)
@@ -235,7 +234,7 @@ class ElectionModel(HealthModel):
     @action(2, piece=(0.1, 0.5), check=("", "quick"))
     async def poll_beside_callback(self, task: Task, *, piece: float, check: str) -> None:
         """Works whenever `is_leader` is true, while `on_started_leading` runs. Without a `check`, only a hand-over waits for that."""
-        if self.runtime.blocking or not _compat.enabled():
+        if self.runtime.blocking:
             return
         poller = Task(f"loop of {task.name}", task.process, task.recipe)
         self.attempts.append(Attempt(poller, None, waits=False))

@@ -20,7 +20,6 @@ from typing import Any
 
 from raftkv.client import Put
 from raftkv.errors import LeaseNotFoundError, LostError
-from raftkv.recipes import _compat
 from raftkv_chaos.sim.programs.model import PATIENCE_S, Call, Model, Task, Work, action
 from raftkv_chaos.sim.programs.program import TTL_S, Steps
 
@@ -47,8 +46,6 @@ class Hold:
     task: Task
     source: Any
     """The object that it was acquired through."""
-    through_wait_for: bool = False
-    """Before Python 3.12, another task has then acquired it."""
     in_block: bool = False
     body_runs: bool = False
     protected: bool = False
@@ -128,7 +125,7 @@ class HoldModel(Model):
         def on_ended() -> None:
             hold.notified_at = self.runtime.now()
             hold.resigned = not held.lost.announced
-            hold.stops_at_once = not (hold.resigned or held._work.declared) and _compat.enabled()
+            hold.stops_at_once = not (hold.resigned or held._work.declared)
 
         if not self.runtime.blocking:
             held.ended.add_callback(on_ended)

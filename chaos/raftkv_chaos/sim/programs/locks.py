@@ -14,7 +14,6 @@ from math import inf
 from typing import Any, ClassVar
 
 from raftkv.errors import HeldAlreadyError, LostError, NotAcquiredError
-from raftkv.recipes import _compat
 from raftkv.recipes.key_names import HAND_OVER
 from raftkv_chaos.sim.programs.holds import CLEAN_UPS_S, SLOW_CLEAN_UP_S, WHOSE, Hold, HoldModel
 from raftkv_chaos.sim.programs.model import TIMEOUTS_S, Errors, Task, Work, action
@@ -144,18 +143,13 @@ class LockModel(HoldModel):
 
     @action(3, blocking=(None, None, False), timeout=TIMEOUTS_S, wait_for=WAIT_FOR_S)
     async def acquire(self, task: Task, **options: Any) -> Hold:
-        hold = await self._attempt(task, partial(self.call, task, self.acquirable(task), "acquire", **options))
-        hold.through_wait_for = options.get("wait_for") is not None
-        return hold
+        return await self._attempt(task, partial(self.call, task, self.acquirable(task), "acquire", **options))
 
     @action(2)
     async def release(self, task: Task) -> None:
         """Ends the task's own hold. It means that of another if it has never tried to acquire, or if that was passed on."""
         source = self.acquirable(task)
         holds = [hold for hold in self.holds if hold.source is source and hold.ended_at == inf]
-        own = [hold for hold in holds[-1:] if hold.task is task and not hold.through_wait_for]
-        if not _compat.enabled() and not any(map(self.is_live, own)):
-            return  # outside of the contract
         deliberate = not any(each.task is task and each.source is source for each in self.attempts)
         for hold in holds:
             hold.may_end |= deliberate or hold.task is task or self._is_passed_on(hold, task)
