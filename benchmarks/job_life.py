@@ -112,7 +112,7 @@ class JobLife:
         async with self._phase(CHECKPOINT):
             await self._all("save", self._step)
             await self._check_checkpoint(writers=self._size)
-        if not self._plan.direct and 4 * self._size * self._plan.workers <= MAX_READINGS:  # otherwise there is no verdict
+        if 4 * self._size * self._plan.workers <= MAX_READINGS:  # otherwise there is no verdict
             async with self._phase(STANDSTILL):
                 await self._stand_still()
         async with self._phase(FAILURE):
@@ -321,7 +321,6 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, nargs="+", default=[100, 1000], help="sizes of jobs (default 100 1000)")
     parser.add_argument("--workers", type=int, default=8, help="workers on each node (default 8)")
     parser.add_argument("--ttl", type=int, default=30, help="seconds of a node's lease (default 30)")
-    parser.add_argument("--direct", action="store_true", help="use the cluster as the agents and workers of version 0.2 do")
     parser.add_argument("--flag", action="append", default=[], metavar="NAME=VALUE", help="a flag of the members")
     parser.add_argument("--extrapolate", type=int, metavar="NODES", help="add a column for this size, without measuring it")
     parser.add_argument("--write", action="store_true", help="put the tables into docs/reference/training-benchmarks.md")
@@ -336,7 +335,7 @@ def main() -> None:
         f"`{each}`" for each in ["common_shards=true", f"ttl={options.ttl}", *(f"--{flag}" for flag in options.flag)]
     )
     machine = "; ".join(facts(Path(tempfile.gettempdir())))
-    plans = [Plan(size, options.workers, options.ttl, direct=options.direct) for size in sizes]
+    plans = [Plan(size, options.workers, options.ttl) for size in sizes]
     results = [measure(plan, flags, lambda row: print(row, flush=True)) for plan in plans]
     parts = [f"{machine}. Workers on each node: {options.workers}. Settings: {setup}.", *map(measured_table, results)]
     groups = [measure_group(size, options.workers, flags) for size in sizes]

@@ -9,7 +9,6 @@ So the clients' timeouts are long, they send no pings, and the periodic heartbea
 
 import asyncio
 import gc
-import json
 import logging
 import math
 import multiprocessing
@@ -18,22 +17,22 @@ import resource
 import traceback
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, replace
-from itertools import accumulate
+from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from typing import Any
 
 import uvloop
 
 from raftkv.client import Client, Participant, Place, Round
-from raftkv.client.jobs import steps
+from raftkv.client.jobs import links, live_stacks, relay, relay_link, steps
 from raftkv.client.jobs.agent import NodeAgent
+from raftkv.client.jobs.participant import channel_of
 from raftkv.client.jobs.settings import job_settings
 from raftkv.errors import PreemptedError
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.update import Change
 from raftkv.tcpstore import Namespace, serve
-from raftkv.tcpstore.keyspace import Space, changed_during
+from raftkv.tcpstore.keyspace import Space
 
 JOB = "large"
 LEAVING = 3
@@ -54,8 +53,6 @@ class Plan:
     workers: int = 8
     """The number on each node."""
     ttl_s: int = 30
-    direct: bool = False
-    """Whether each worker connects to the cluster, and the agents exchange their ranks through the store, as in version 0.2."""
 
 
 def location_of(step: int) -> str:
@@ -135,9 +132,14 @@ class SimulatedNode:
         self._plan, self._endpoints, self._name = plan, endpoints, node_name(number)
         self._client = _client(endpoints)
         settings = job_settings(plan.nodes - LEAVING, plan.nodes, {"last_call_timeout": LIMIT_S, "common_shards": True})
-        newer: dict[str, Any] = {} if plan.direct else {"workers": plan.workers, "role": "default"}
         self._participant = self._client.rendezvous(JOB).participant(
-            self._name, settings, address=f"{self._name}.cluster", machine=self._name, ttl=plan.ttl_s, **newer
+            self._name,
+            settings,
+            address=f"{self._name}.cluster",
+            machine=self._name,
+            ttl=plan.ttl_s,
+            workers=plan.workers,
+            role="default",
         )
         self._agent = NodeAgent(self._participant)
         self._store = AsyncExitStack()
@@ -154,14 +156,11 @@ class SimulatedNode:
     async def join(self) -> Round | None:
         """Joins for the first time."""
         await self._participant.open()
-        if not self._plan.direct:
-            self._relay = await _open_relay(self._participant, self._plan.nodes)
-            await self._open_diagnosis()
+        self._relay = await _open_relay(self._participant, self._plan.nodes)
+        await self._open_diagnosis()
         return await self.next_round()
 
     async def _open_diagnosis(self) -> None:
-        from raftkv.client.jobs import links, live_stacks  # noqa: PLC0415 (as in `_open_relay`)
-
         links.CONNECT_S = LIMIT_S
         await self._diagnosis.enter_async_context(
             links.LinkTester(self._participant).serving(links.WorkersAddress("127.0.0.1"))
@@ -169,7 +168,7 @@ class SimulatedNode:
         answering = live_stacks.answer_requests(self._client, self._participant, self._sample)
         self._diagnosis.callback(asyncio.get_running_loop().create_task(answering).cancel)
 
-    async def _sample(self, request: "pb.StacksRequest") -> "list[pb.Stack]":
+    async def _sample(self, request: pb.StacksRequest) -> list[pb.Stack]:
         """Each worker has as many places as an agent sends at most."""
         await asyncio.sleep(request.sample_ms / 1000)
         shares = [pb.WorkerProcess.Share(place=f"model.py:{line} in forward", share=0.06) for line in range(16)]
@@ -195,10 +194,11 @@ class SimulatedNode:
         """Opens the round's store, and returns the rank of this node's first worker."""
         world = self._world
         namespace = Namespace(JOB, f"{world.number}.{world.token}")
-        identical = not self._plan.direct and world.identical_workers
-        serving = serve(self._client, namespace, lazy=world.rank > 0) if identical else serve(self._client, namespace)
+        if not world.identical_workers:
+            raise PhaseFailedError("the cluster has not found the nodes identical, so real agents would exchange their ranks")
+        serving = serve(self._client, namespace, lazy=world.rank > 0)
         self._space = (await self._store.enter_async_context(serving)).space
-        return world.rank * self._plan.workers if identical else await _exchange_ranks(self._space, world, self._plan.workers)
+        return world.rank * self._plan.workers
 
     async def share_key(self) -> bytes | None:
         """Returns a value that rank 0 sets, as NCCL does with its id. The workers of a node share one read."""
@@ -209,9 +209,9 @@ class SimulatedNode:
     async def start_workers(self, step: int) -> None:
         """Starts workers whose first step is this one."""
         world, count = self._world, self._plan.workers
-        places = [Place(JOB, self._name, world.token, worker, count, world.number) for worker in range(count)]
-        if self._relay:
-            places = [replace(place, relay=self._relay) for place in places]
+        places = [
+            Place(JOB, self._name, world.token, worker, count, world.number, relay=self._relay) for worker in range(count)
+        ]
         self._workers = [SimulatedWorker(self._endpoints, place) for place in places]
         for worker in self._workers:
             await worker.start(step)
@@ -229,8 +229,6 @@ class SimulatedNode:
 
     async def stand_still(self) -> None:
         """Reports what an agent reads when all ranks wait for rank 0, with three groups for each worker."""
-        from raftkv.client.jobs.participant import channel_of  # noqa: PLC0415 (as in `_open_relay`)
-
         world, count = self._world, self._plan.workers
         request = pb.ReportRequest(token=world.token, kind=pb.ReportRequest.READINGS, readings={"host": self._name})
         for worker in range(count):
@@ -244,8 +242,6 @@ class SimulatedNode:
 
     async def move_on(self) -> None:
         """Withdraws those readings."""
-        from raftkv.client.jobs.participant import channel_of  # noqa: PLC0415 (as in `_open_relay`)
-
         request = pb.ReportRequest(token=self._world.token, kind=pb.ReportRequest.READINGS)
         await channel_of(self._participant).report(request, together=True)
 
@@ -274,30 +270,11 @@ class SimulatedNode:
 
 async def _open_relay(participant: Participant, nodes: int) -> str:
     """Returns its address. Its waits are longer than usual, because a turn of this event loop serves hundreds of nodes."""
-    from raftkv.client.jobs import relay, relay_link  # noqa: PLC0415 (with `direct`, the benchmark also runs on version 0.2)
-
     relay_link.PATIENCE_S = relay_link.IDLE_PING_S = LIMIT_S
     relay.HEARTBEAT_WINDOW_S = relay.REPORT_WINDOW_S = nodes / 200
     opened = relay.Relay(participant)
     await opened.open()
     return opened.address
-
-
-async def _exchange_ranks(space: Space, world: Round, workers: int) -> int:
-    """Makes the requests of `_assign_worker_ranks` in torch's agent, as `raftkv.torch.Store` sends them."""
-    role, assigned = b"/torchelastic/role_info/%d", b"/torchelastic/assigned_ranks/%d"
-    own = json.dumps({"role": "default", "rank": world.rank, "local_world_size": workers})
-    await space.result(space.write(Change.SET, role % world.rank, own.encode()))
-    if world.rank == 0:
-        names = [role % rank for rank in range(world.world_size)]
-        if changed_during(found := await space.wait(names)):
-            found = await space.read(names)
-        *firsts, total = accumulate((json.loads(each.value or b"")["local_world_size"] for each in found), initial=0)
-        values = [json.dumps([first, total, first, total]).encode() for first in firsts]
-        for written in [space.write(Change.SET, assigned % rank, value) for rank, value in enumerate(values)]:
-            await space.result(written)
-    (result,) = await space.wait([assigned % world.rank])
-    return int(json.loads(result.value or b"")[0])
 
 
 class NodeProcess:

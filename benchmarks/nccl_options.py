@@ -2,7 +2,7 @@
 
 `nccl_replay` makes the calls of one node. With `--before`, the endpoint of another version alternates with this one, at the same members.
 
-Since 0.6, an endpoint writes the trace keys once a minute, which is far less than the noise of an idle member. So the writes of a
+An endpoint writes the trace keys once a minute, which is far less than the noise of an idle member. So the writes of a
 minute are counted at a separate cluster, and the cost of one is the mean of many in a row.
 """
 
@@ -36,6 +36,7 @@ TRACE_WRITES = 200
 TRACES = f"`TORCH_NCCL_DESYNC_DEBUG`, {COLLECTIVES_PER_S} collectives a second: a minute"
 POLLS = f"`TORCH_NCCL_PROPAGATE_ERROR`, {GROUPS} groups: a minute"
 ALL_GATHER = f"symmetric memory, {WORLD_SIZE} ranks: an exchange"
+REPLAYS = ((TRACES, "trace_writes", TRACE_WRITES), (POLLS, "polls", REPLAY_S), (ALL_GATHER, "all_gather", WORLD_SIZE))
 
 
 class Measured(NamedTuple):
@@ -64,16 +65,10 @@ def measure(rounds: int, before: Path | None = None) -> Measured:
     theirs: dict[str, list[Cost]] = defaultdict(list)
     with Cluster(MEMBERS) as cluster, Cluster(1) as separate, ThreadPoolExecutor(2) as threads:
         minute = threads.submit(_replay, separate, ROOT, "traces", MINUTE_S)
-        their_minute, their_traces = None, ("traces", REPLAY_S)
-        if before is not None and not _replay(cluster, before, *their_traces).requests:  # 0.6 and later
-            their_minute = threads.submit(_replay, separate, before, "traces", MINUTE_S)
-            their_traces = ("trace_writes", TRACE_WRITES)
+        their_minute = None if before is None else threads.submit(_replay, separate, before, "traces", MINUTE_S)
         for number in range(rounds):
             print(f"NCCL's options: round {number + 1} of {rounds}", file=sys.stderr)
-            ours[TRACES].append(_replay(cluster, ROOT, "trace_writes", TRACE_WRITES))
-            if before is not None:
-                theirs[TRACES].append(_replay(cluster, before, *their_traces))
-            for label, name, size in ((POLLS, "polls", REPLAY_S), (ALL_GATHER, "all_gather", WORLD_SIZE)):
+            for label, name, size in REPLAYS:
                 ours[label].append(_replay(cluster, ROOT, name, size))
                 if before is not None:
                     theirs[label].append(_replay(cluster, before, name, size))
@@ -136,7 +131,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.nccl_options",
         description="Measure what the calls of NCCL's options cost a cluster.",
-        epilog="example: python -m benchmarks.nccl_options --before ../raftkv-0.5.0",
+        epilog="example: python -m benchmarks.nccl_options --before ../raftkv-0.9.0",
     )
     parser.add_argument("--rounds", type=int, default=3, help="measurements for each median (default 3)")
     parser.add_argument("--before", type=Path, metavar="FOLDER", help="the source of the previous release, for comparison")

@@ -1,6 +1,6 @@
 """Replays the calls of one of NCCL's options for one node, and prints their cost as JSON; `nccl_options` starts it.
 
-The endpoint runs in this process. It uses only what every release has, so PYTHONPATH may select an earlier one.
+The endpoint runs in this process. It uses only what the last release has too, so PYTHONPATH may select that.
 """
 
 import asyncio
