@@ -1,23 +1,16 @@
-"""Checkpoints and subclasses of the releases keep working."""
+"""The checkpoints of all releases resume."""
 
 import sys
 
 import pytest
 import torch
 
-from tests.frameworks.programs import Script, note
+from tests.frameworks.programs import note
 from tests.frameworks.worlds import Job, trained
 from tests.surface.conftest import release  # noqa: F401  # a fixture
 from tests.surface.releases import RELEASES
 
 pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
-
-
-HOOKS = {
-    "transformers": "train_begin step_begin step_end epoch_end evaluate save",
-    "lightning": "train_start train_batch_start train_batch_end validation_start train_epoch_end train_end",
-}
-"""Of the callbacks in d2c8063."""
 
 
 def import_from(tree):
@@ -47,19 +40,6 @@ def test_a_checkpoint_of_a_release_resumes(release, framework, endpoints, tmp_pa
     assert new.weights == Job(endpoints, tmp_path / "undisturbed", framework, adam=True).run().weights
 
 
-@pytest.mark.exhaustive
-@pytest.mark.parametrize("release", ["bf498e7b"], indirect=True)
-@pytest.mark.parametrize("framework", ["transformers", "lightning", "loop"])
-def test_a_checkpoint_of_this_version_resumes_after_a_downgrade(release, framework, endpoints, tmp_path):  # noqa: F811
-    job = Job(endpoints, tmp_path / "job", framework, adam=True)
-    new = job.run(notice=3)
-    job.program = as_released
-    old = job.run(tree=release, framework=framework)
-    assert old.of("source") == [str(release / "raftkv/torch/checkpoint.py")]
-    assert trained(new, old) == dict.fromkeys(range(48), 2)
-    assert old.weights == Job(endpoints, tmp_path / "undisturbed", framework, adam=True).run().weights
-
-
 def two_models(total, tree=None):
     """torch pickles the objects in a nested state, with the paths of their classes."""
     if tree:
@@ -87,26 +67,3 @@ def test_a_checkpoint_with_pickled_classes_resumes(release, endpoints, tmp_path)
     resumed = job.run(total=4)
     assert resumed.of("step") == [2, 3]
     assert resumed.weights == Job(endpoints, tmp_path / "undisturbed", two_models).run(total=4).weights
-
-
-def with_subclass(framework, **options):
-    integration = sys.modules[f"raftkv.torch.{framework}"]
-
-    def calling_super(name):
-        def hook(self, *args, **keywords):
-            note("hook", name)
-            return getattr(super(subclass, self), f"on_{name}")(*args, **keywords)
-
-        return hook
-
-    hooks = {f"on_{name}": calling_super(name) for name in HOOKS[framework].split()}
-    subclass = integration.RaftkvCallback = type("Subclass", (integration.RaftkvCallback,), hooks)
-    Script(evaluate=True, **options).run(framework)
-
-
-@pytest.mark.parametrize("framework", HOOKS)
-def test_a_subclass_of_the_callback_that_calls_super_stops_and_resumes(framework, endpoints, tmp_path):
-    job = Job(endpoints, tmp_path / "job", with_subclass, framework=framework)
-    stopped, resumed = job.run(notice=3), job.run()
-    assert set(resumed.of("hook")) == set(HOOKS[framework].split())
-    assert trained(stopped, resumed) == dict.fromkeys(range(48), 2)

@@ -103,9 +103,7 @@ def test_a_job_that_kills_its_workers_becomes_a_dead_letter():
     simulate(scenario)
 
 
-def test_a_client_of_an_earlier_version_shares_the_queue():
-    """Earlier versions know only items and claims, and compare the revision of the item that they have read."""
-
+def test_the_items_and_claims_that_earlier_versions_have_stored_count():
     async def scenario(cluster):
         async with client(cluster) as sessions:
             queue = Queue(sessions, "jobs")
@@ -113,7 +111,7 @@ def test_a_client_of_an_earlier_version_shares_the_queue():
             cluster.txn(rpc.TxnRequest(success=[put(theirs, b"old")]))
             assert await fail_next(queue) == b"old"
             claim = theirs.replace(b"items", b"claims")
-            assert not cluster.txn(txn([created_at(claim, 0)])).succeeded  # it keeps to the pause
+            assert not cluster.txn(txn([created_at(claim, 0)])).succeeded  # the pause is a claim too
             await settle(5)
             lease = cluster.grant(10)
             assert cluster.txn(txn([created_at(claim, 0)], [put(claim, b"%x" % lease, lease)])).succeeded
