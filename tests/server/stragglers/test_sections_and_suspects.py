@@ -45,6 +45,12 @@ def test_each_section_has_its_limit_and_equal_workers_are_not_blamed(section, ex
     assert reason(first_hang(a={"section": section}, b={"section": section})) == expected
 
 
+def test_a_save_without_save_timeout_has_hang_timeout_also_beside_hang_factor():
+    limits = pb.JobSettings(hang_factor=2, hang_timeout_ms=50_000)
+    found = first_hang("", limits, a={"section": pb.SAVING, "step_seconds": 1})
+    assert reason(found) == "all workers did not finish saving in 51.5 s"
+
+
 def test_workers_that_wait_for_a_saving_one_have_its_limit():
     assert reason(first_hang(a={"section": pb.SAVING, "stack": "write"}, b=WAITS)) == "a did not finish saving in 41.5 s"
 
