@@ -109,6 +109,14 @@ def test_a_training_after_a_break_is_not_taken_for_the_one_before(rendezvous, tm
     assert list(checkpoint.steps({"weight": torch.zeros(1)}, tmp_path / "b", total=2, every=2)) == [0, 1]
 
 
+def test_load_and_save_put_only_checkpoints_into_their_folder(rendezvous, tmp_path):
+    state = {"weight": torch.zeros(1)}
+    assert checkpoint.load(state, folder=tmp_path, generators=True) == 0
+    saved = [checkpoint.save(state, tmp_path, step) for step in (1, 2)]
+    assert checkpoint.load(state, folder=tmp_path, generators=True) == 2
+    assert sorted(map(str, tmp_path.iterdir())) == saved
+
+
 def test_save_stops_when_a_later_run_has_saved_in_its_folder(rendezvous, tmp_path):
     def save_as_another_run(step):
         saved = manifest.read(checkpoint.save(state, tmp_path, step))

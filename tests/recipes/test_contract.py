@@ -246,6 +246,24 @@ def test_a_function_whose_task_group_reports_only_the_hand_over_runs_again(also_
     simulate(scenario)
 
 
+def test_a_failed_check_cancels_the_other_tasks_of_its_gather():
+    async def checks(held):
+        await held.ended.wait()
+        held.check()
+
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            with suppress(LostError):
+                async with Election(sessions, "x", stop_timeout=60).campaign() as held:
+                    other = spawn(settle(1000))
+                    cluster.txn(txn([], [put(held.key + HAND_OVER, b"")]))
+                    await asyncio.gather(checks(held), other)
+            await settle()
+            assert other.cancelled()
+
+    simulate(scenario)
+
+
 def test_a_failed_check_cancels_neither_declared_work_nor_tasks_outside_of_the_hold():
     async def checks(held):
         await held.ended.wait()

@@ -48,6 +48,14 @@ def test_the_classes_in_checkpoints_resolve(module):
         assert isinstance(unpickled_class(module, name), type)
 
 
+@pytest.mark.frameworks
+@pytest.mark.filterwarnings("ignore")
+def test_the_proxy_of_a_sampler_is_pickled_as_that_sampler():
+    """A module that keeps its loader is pickled into checkpoints, and for the loader's processes."""
+    proxy = unpickled_class("raftkv.torch._loop.trained_indices", "_Recorded")(range(3), lambda indices: indices)
+    assert pickle.dumps(proxy) == pickle.dumps(range(3))
+
+
 def test_the_public_classes_of_the_last_release_resolve(last_release):
     """Programs pickle errors, tokens and settings, as in the results of a task queue. test_surface.py judges removed classes."""
     paths = [path for name, path in surface_of(last_release)["classes"].items() if name in surface_of(ROOT)["classes"]]

@@ -408,6 +408,14 @@ def test_excluded_agent_exits_so_that_a_scheduler_can_replace_it(on, conf):
     assert on.outcome() == "0/2 0/2 exit 0; 1/2 exit 1; 1/2 exit 0"
 
 
+def test_excluded_agent_exits_if_its_return_could_use_up_the_restarts(on):
+    options = {"options": "--nnodes=1:2 --max-restarts=3", "ours": "max_node_failures=2,cool_down=1,last_call_timeout=5m"}
+    on.start("a", work="await end", **options)
+    broken = on.start("b", work="exit 3", **options)
+    assert (broken.wait(), broken.ran()) == (1, ["1/2", "1/2"])
+    assert broken.said("is excluded")
+
+
 def test_nodes_return_early_if_failures_of_rank_0_have_excluded_too_many(on):
     work = "[ $RAFTKV_RESTARTS -ge 2 ] || { [ $RANK = 0 ] || await never; exit 3; }; " + until_size(3)
     on.run("abc", "--nnodes=2:3 --max-restarts=10", work, ours="max_node_failures=1,cool_down=10m,join_timeout=15m")

@@ -93,7 +93,8 @@ def test_periodic_jobs_that_feed_a_watchdog_lead_again_after_a_gap(cluster, clie
         cluster.wait_until(lambda: pool.submit(job).result())
 
 
-def test_the_result_of_a_job_that_outlasts_a_hand_over_stands(cluster, client, name):
+@pytest.mark.parametrize(("signal", "runs"), [("hand_over_requested", 1), ("ended", 2)])
+def test_the_result_of_a_job_that_outlasts_a_hand_over_stands_unless_it_saw_the_end(cluster, client, name, signal, runs):
     terms = []
 
     @client.leader_only(name)
@@ -101,12 +102,12 @@ def test_the_result_of_a_job_that_outlasts_a_hand_over_stands(cluster, client, n
         terms.append(leadership)
         if len(terms) == 1:
             client.put(leadership.key + HAND_OVER, "")
-            assert leadership.hand_over_requested.wait(30)
+            assert getattr(leadership, signal).wait(30)
             client.delete(leadership.key + HAND_OVER)
             cluster.wait_until(lambda: not leadership._inner._request_pending)
         return len(terms)
 
-    assert job() == 1
+    assert job() == runs
 
 
 def test_stop_waits_for_the_work_of_other_threads_but_not_for_its_caller(cluster, client, name):

@@ -271,13 +271,28 @@ async def test_stop_ends_a_callback_that_loops_over_wait_for(cluster, name):
             await elector.stop(timeout=30)
 
 
-def test_hand_over_waits_for_a_loop_that_polls_beside_a_callback_that_has_returned(cluster, client, name):
-    terms = queue.Queue()
-    with client.elector(name, on_started_leading=terms.put) as elector:
+@pytest.mark.parametrize("cause", ["request", "bad health", "stop"])
+@pytest.mark.parametrize("callback", ["has returned", "runs"])
+def test_hand_over_waits_for_a_loop_that_polls_beside_a_callback(cluster, client, name, callback, cause):
+    terms, healthy = queue.Queue(), [True]
+    check = None if cause == "request" else HealthCheck(lambda: healthy, interval=0.2)
+
+    def lead(leadership):
+        terms.put(leadership)
+        if callback == "runs":
+            leadership.ended.wait()
+
+    with client.elector(name, ttl=600, healthy=check, on_started_leading=lead) as elector:
         (leadership,) = take(terms, 1)
-        cluster.wait_until(lambda: elector._inner._pollers.callback_returned)
+        if callback == "has returned":
+            cluster.wait_until(lambda: elector._inner._pollers.callback_returned)
         assert elector.is_leader
-        client.put(leadership.key + HAND_OVER, "")
+        if cause == "request":
+            client.put(leadership.key + HAND_OVER, "")
+        elif cause == "bad health":
+            healthy.clear()
+        else:
+            threading.Thread(target=elector.stop).start()
         assert leadership.ended.wait(30)
         time.sleep(0.3)  # the rest of a piece of work
         assert client.verify(leadership.token)
@@ -324,3 +339,31 @@ async def test_stop_logs_a_long_wait_for_the_clean_up_of_a_callback(cluster, nam
     async with Client(cluster.endpoints) as own, own.elector(name, on_started_leading=lead, stop_timeout=stop_timeout):
         await began.wait()
     assert caplog.text.count(f"{name}: still stopping") == 1
+
+
+@pytest.mark.parametrize("cause", ["failure", "resignation"])
+async def test_the_key_stays_during_an_on_stopped_leading_that_outlasts_the_ttl(cluster, name, cause, monkeypatch):
+    """The end of a callback has no limit, and a resignation has that of the health check."""
+    monkeypatch.setattr("raftkv.recipes.held.MIN_STOP_TIMEOUT_S", 0)
+    check = None if cause == "failure" else HealthCheck(lambda: True, stop_timeout=60)
+    terms, began, kept = [], asyncio.Event(), asyncio.Queue()
+
+    def start(leadership):
+        terms.append(leadership)
+        began.set()
+        if cause == "failure" and len(terms) == 1:
+            raise OSError("started only in part")
+
+    async def clean_up():
+        if len(terms) == 1:
+            await asyncio.sleep(3.5)
+            kept.put_nowait(await own.verify(terms[0].token))
+
+    async with (
+        Client(cluster.endpoints, timeout=30) as own,
+        own.elector(name, ttl=3, healthy=check, on_started_leading=start, on_stopped_leading=clean_up),
+    ):
+        await began.wait()
+        if cause == "resignation":
+            await terms[0].resign()
+        assert await kept.get()

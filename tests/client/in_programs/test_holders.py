@@ -158,6 +158,20 @@ def test_leases_last_during_the_clean_up_after_sys_exit(cluster, name):
     assert output == "True True\n"
 
 
+async def test_a_function_that_resigns_through_run_in_executor_continues_and_runs_once(cluster, name):
+    loop, terms = asyncio.get_running_loop(), []
+    async with Client(cluster.endpoints, timeout=30) as own:
+
+        @own.leader_only(name)
+        async def lead(leadership):
+            terms.append(leadership)
+            await loop.run_in_executor(None, lambda: asyncio.run_coroutine_threadsafe(leadership.resign(), loop).result())
+            return leadership.key
+
+        assert await lead() == f"{name}/{terms[0].lease:x}".encode()
+        assert len(terms) == 1
+
+
 async def test_a_blocking_leader_resigns_through_to_thread(client, name):
     with client.election(name).campaign() as held:
         await asyncio.to_thread(held.resign)
