@@ -25,8 +25,9 @@ LINKED = ("benchmarks", "deploy", "examples", "proto/raftkv")  # folders whose f
 SERVICE, METHOD = 6, 2  # field numbers in FileDescriptorProto and ServiceDescriptorProto: the way to a comment
 PYTHON_API = """# The Python API
 
-The names on this page are public: a program that uses them keeps working with later versions. So are the messages and stubs in `raftkv.pb`
-that belong to the [gRPC services](services.md), `raftkv.pb.get_include()`, and the command `-m raftkv.preloaded`.
+The names on this page are public: the next release keeps each one, unless "Before you upgrade" in [its changelog](../changelog.md) names it.
+The same holds for the messages and stubs in `raftkv.pb` that belong to the [gRPC services](services.md), `raftkv.pb.get_include()`, and the
+command `-m raftkv.preloaded`.
 **All other modules and names are internal**, and may change in any release.
 
 The guides begin with [the Python client](../applications/client.md) and [PyTorch](../training/torchrun.md).
