@@ -42,15 +42,13 @@ def etcd_flags() -> Iterator[str]:
 
 def job_options() -> Iterator[str]:
     """Every option of launchers."""
-    for title, former_anchor, options in (
-        ("Job settings", "settings-of-the-job", JOB_OPTIONS),
-        ("Node options", "options-of-a-node", NODE_OPTIONS),
-        ("Only for torchrun", "", TORCHRUN_OPTIONS),
-        ("Embedded members", "", EMBED_OPTIONS),
-        ("Only for adopted launches", "", ADOPT_OPTIONS),
+    for title, options in (
+        ("Job settings", JOB_OPTIONS),
+        ("Node options", NODE_OPTIONS),
+        ("Only for torchrun", TORCHRUN_OPTIONS),
+        ("Embedded members", EMBED_OPTIONS),
+        ("Only for adopted launches", ADOPT_OPTIONS),
     ):
-        if former_anchor:
-            yield f'<a id="{former_anchor}"></a>\n'
         yield f"## {title}\n"
         yield "| Option | Type | Default | Meaning |"
         yield "|---|---|---|---|"

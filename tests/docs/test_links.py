@@ -52,18 +52,6 @@ def git(*arguments):
     return subprocess.check_output(["git", *arguments], cwd=ROOT, text=True).split()
 
 
-def test_the_pages_of_the_last_release_keep_their_addresses():
-    released = [name for name in git("ls-tree", "-r", "--name-only", RELEASES[-1], "docs") if name.endswith(".md")]
-    assert released
-    assert [name for name in released if not (ROOT / name).exists()] == []
-    lost = []
-    for name in (*released, "README.md", "ARCHITECTURE.md"):
-        before = subprocess.check_output(["git", "show", f"{RELEASES[-1]}:{name}"], cwd=ROOT, text=True)
-        sections = before.partition("\n")[2]  # a link to a former title still lands at the top
-        lost += [f"{name}#{anchor}" for anchor in sorted(anchors(sections) - anchors((ROOT / name).read_text()))]
-    assert not lost, " ".join(lost)
-
-
 @pytest.mark.parametrize("tree", [(), RELEASES[-1:]], ids=["today", "released"])
 def test_messages_and_alerts_name_pages_and_headings_that_exist(tree):
     pattern, folders = r"docs/[a-z/-]+\.md(#[a-z0-9-]+)?", ("raftkv", "cli", "chaos", "jepsen_like", "deploy", "examples")

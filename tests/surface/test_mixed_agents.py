@@ -5,7 +5,6 @@ from contextlib import ExitStack
 import pytest
 
 from raftkv.client import BlockingClient
-from raftkv.embed.process import Process
 from raftkv.pb.rendezvous import End
 from raftkv.round_end.compat import end_of
 from tests.harness.raftkv import RaftkvCluster

@@ -7,7 +7,6 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from raftkv.client import BlockingClient
 from raftkv.client.transport.method import HASH_KV
-from raftkv.embed.process import Process
 from raftkv.pb.rpc import HashKVRequest
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from tests.surface.releases import RELEASES, ROOT, process_of, python

@@ -8,7 +8,6 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.client.transport.method import UPDATE
-from raftkv.embed.process import Process
 from raftkv.errors import AnswerNotKeptError, Code, LeaseNotFoundError, UserEmptyError
 from raftkv.pb import rpc
 from raftkv.pb.rendezvous import JobSettings

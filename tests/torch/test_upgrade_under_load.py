@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client
-from raftkv.embed.process import Process
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.torchrun import rendezvous_flags
