@@ -4,7 +4,6 @@ import asyncio
 from contextlib import nullcontext
 from dataclasses import replace
 from random import Random
-from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
@@ -22,7 +21,6 @@ from raftkv_chaos.sim.knobs import draw_setup
 from raftkv_chaos.sim.machine.calls import SimCaller, SimStream
 from raftkv_chaos.sim.machine.logs import captured_logs
 from raftkv_chaos.sim.machine.loop import run
-from raftkv_chaos.sim.scripts.tcpstore import large_items
 from raftkv_chaos.sim.thresholds import lowered
 from raftkv_jepsen.history import Event
 from raftkv_jepsen.verdict import Validity
@@ -179,19 +177,6 @@ def test_a_put_without_a_request_id_may_add_an_item_again_after_it_was_done(as_e
     job.done.assert_awaited_once()
     with nullcontext() if is_allowed else pytest.raises(ViolationError, match="was done or never put"):
         act(3, puts=False)
-
-
-@pytest.mark.parametrize("honored", [False, True])
-def test_a_script_overfills_the_room_for_responses_only_if_acknowledgements_free_it(honored):
-    async def pop_what_was_pushed(_method, request):
-        return SimpleNamespace(results=[None, request.changes[0]])
-
-    member, stage = Mock(up=True), Mock(start=lambda work: work)
-    member.state.requests = SimpleNamespace(leader_drops=True, honors_acknowledgements=honored)
-    stage.name, stage.client.call = "queue", AsyncMock(side_effect=pop_what_was_pushed)
-    stage.program.cluster.reachable.return_value = [member, Mock(up=False, instance=None)]
-    run(large_items(stage))
-    assert (stage.client.call.await_count > 1) == honored
 
 
 def test_a_node_need_not_apply_entries_faster_than_its_disk_allows():

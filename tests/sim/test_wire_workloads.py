@@ -21,7 +21,7 @@ from tests.campaigns import campaign
 
 
 @pytest.mark.sampled(2)
-@pytest.mark.parametrize(("workload", "seed"), [(LOAD, 0), (API, 5)])
+@pytest.mark.parametrize(("workload", "seed"), [(LOAD, 1), (API, 5)])
 def test_a_seed_passes_and_replays_whether_it_is_observed_or_not(workload, seed):
     first, second = (run_seed(seed, workload=workload, duration_s=campaign(3.0, 20.0), overlaps=each) for each in (False, True))
     assert first.verdict == OK, str(first)

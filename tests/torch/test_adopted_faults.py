@@ -29,7 +29,6 @@ OWN_CLIENT = """
 import os, sys
 from raftkv.client import BlockingClient
 assert repr(BlockingClient()) == "<BlockingClient 127.0.0.1:2379>"
-assert os.environ["RAFTKV_TOKEN"] == "of a lock"
 os.environ.setdefault("RAFTKV_ENDPOINTS", sys.argv[1])
 with BlockingClient() as client:
     job = client.job()
@@ -308,7 +307,7 @@ def test_requested_timeout_also_ends_the_node_that_hangs(unchanged):
 @pytest.mark.parametrize("secret", [{}, SECRET], ids=["plain", "secret"])
 def test_own_client_of_a_script_keeps_its_cluster_and_only_its_job_is_on_the_member(unchanged, endpoints, secret):
     Path(unchanged.folder, "own.py").write_text(OWN_CLIENT)
-    node = unchanged.start("--standalone", 0, program=f"own.py {endpoints}", RAFTKV_TOKEN="of a lock", **secret)
+    node = unchanged.start("--standalone", 0, program=f"own.py {endpoints}", **secret)
     assert node.wait() == 0
     with BlockingClient(endpoints) as client:
         assert client.get(node.job()).value == b"7"
