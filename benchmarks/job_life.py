@@ -15,6 +15,8 @@ from math import ceil
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import psutil
+
 from benchmarks.job_nodes import JOB, LEAVING, LIMIT_S, NodeProcess, PhaseFailedError, Plan, location_of, node_name
 from benchmarks.large_group import GroupCost, group_rows, measure_group
 from benchmarks.machine import cpu_seconds, facts, resident_bytes
@@ -68,10 +70,10 @@ def _expect(what: str, found: object, expected: object) -> None:
 
 
 def _connections(endpoints: Sequence[str]) -> int:
-    """Counts the established connections to these local ports (proc(5), /proc/net/tcp)."""
-    ports = {f"{int(endpoint.rpartition(':')[2]):04X}" for endpoint in endpoints}
-    rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
-    return len({(local, remote) for _, local, remote, state, *_ in rows if state == "01" and local[-4:] in ports})
+    """Counts the established connections to these local ports."""
+    ports = {int(endpoint.rpartition(":")[2]) for endpoint in endpoints}
+    established = (each for each in psutil.net_connections("tcp4") if each.status == psutil.CONN_ESTABLISHED)
+    return len({(each.laddr, each.raddr) for each in established if each.laddr and each.laddr.port in ports})
 
 
 class JobLife:

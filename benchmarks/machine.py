@@ -10,7 +10,8 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+import psutil
+
 DEFERRED_S = 0.15
 """Both targets write changes to their tables up to 0.1 s after the response. That work counts."""
 IDLE_SHARE = 0.05
@@ -36,8 +37,8 @@ def wait_until_idle(pids: Sequence[int], share: float = IDLE_SHARE) -> None:
 
 
 def resident_bytes(pid: int) -> int:
-    """Returns the resident memory (proc(5), /proc/PID/statm, field 2)."""
-    return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * PAGE_BYTES
+    """Returns the resident memory."""
+    return psutil.Process(pid).memory_info().rss
 
 
 def peak_resident_bytes(pid: int) -> int:
@@ -52,16 +53,15 @@ def reset_peak_resident_bytes(pid: int) -> None:
 
 
 def written_bytes(pid: int) -> int:
-    """Returns the bytes that a process has written to disks so far (proc(5), /proc/PID/io, write_bytes)."""
-    counters = Path(f"/proc/{pid}/io").read_text()
-    return int(counters.partition("\nwrite_bytes: ")[2].split()[0])
+    """Returns the bytes that a process has written to disks so far."""
+    return psutil.Process(pid).io_counters().write_bytes
 
 
 def facts(data: Path) -> list[str]:
     """Returns processor and memory, system and file system of `data`, and whether the nodes run the compiled server: one line
     each.
     """
-    memory = os.sysconf("SC_PHYS_PAGES") * PAGE_BYTES / 2**30
+    memory = psutil.virtual_memory().total / 2**30
     return [
         f"{os.cpu_count()} cores, {_processor()}; {memory:.0f} GiB of memory",
         f"{platform.system()} {platform.release()}, {_python()}; data on {_file_system(data)}",
@@ -96,7 +96,7 @@ def _processor() -> str:
 
 def _file_system(folder: Path) -> str:
     """Returns the type of the file system with the longest mount point above `folder`."""
-    mounts = [line.split()[1:3] for line in Path("/proc/mounts").read_text().splitlines()]
+    mounts = [(each.mountpoint, each.fstype) for each in psutil.disk_partitions(all=True)]
     resolved = folder.resolve()
     above = [(len(point), kind) for point, kind in mounts if resolved.is_relative_to(point)]
     return max(above)[1] if above else "an unknown file system"

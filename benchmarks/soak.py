@@ -18,6 +18,8 @@ from contextlib import ExitStack, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+import psutil
+
 from benchmarks.machine import cpu_seconds, resident_bytes
 from benchmarks.soak_applications import Applications, Measured
 from raftkv.client import Client
@@ -139,15 +141,15 @@ def take_samples(measured: Sequence[Measured], at_s: float) -> list[Sample]:
     for node, directory in measured:
         node.check_running()
         pid = node.pid
-        process = Path(f"/proc/{pid}")
+        process = psutil.Process(pid)
         sizes = file_sizes(directory)
         samples.append(
             Sample(
                 at_s=round(at_s, 1),
                 node=node.name,
                 resident_mib=round(resident_bytes(pid) / 2**20, 1),
-                descriptors=len(list((process / "fd").iterdir())),
-                threads=len(list((process / "task").iterdir())),
+                descriptors=process.num_fds(),
+                threads=process.num_threads(),
                 cpu_s=cpu_seconds(pid),
                 files=len(sizes),
                 files_mib=round(sum(sizes) / 2**20, 1),

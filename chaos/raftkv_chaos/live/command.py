@@ -5,6 +5,7 @@ Exit codes: 0 all checks passed; 1 a check found a violation; 2 no result, or in
 
 import asyncio
 import secrets
+import sys
 from collections import Counter
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -24,7 +25,6 @@ from raftkv_chaos.live.game_day import GameDay
 from raftkv_chaos.live.namespaces import why_unavailable
 from raftkv_chaos.live.plan import NEMESES
 from raftkv_chaos.live.run import LocalRun, RunOptions, RunOutcome
-from raftkv_chaos.live.sources import AVAILABLE
 from raftkv_chaos.live.target import TARGETS, Target
 from raftkv_chaos.live.workloads import WORKLOADS
 from raftkv_chaos.schedule import Schedule
@@ -146,7 +146,7 @@ def run(  # noqa: PLR0917  (click passes them by name)
     _reject_unsuitable_options(workloads or (), game_day=endpoints is not None)
     if isnan(seconds + (rate or 0)):
         raise NoResultError("--time and --rate must be numbers")
-    if endpoints is None and not AVAILABLE:
+    if endpoints is None and sys.platform != "linux":
         raise NoResultError("this command needs Linux, because it reads /proc to identify connections")
     name = f"{target}-{seed}" if endpoints is None else "game-day"
     folder = (folder or Path(f"chaos-{name}-{datetime.fromtimestamp(unix_time(), UTC):%Y%m%d-%H%M%S}")).resolve()

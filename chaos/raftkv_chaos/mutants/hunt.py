@@ -18,6 +18,8 @@ from dataclasses import asdict, dataclass
 from importlib import import_module
 from pathlib import Path
 
+import psutil
+
 from raftkv_chaos.mutants.finders import FailedTestError, finder
 from raftkv_chaos.mutants.mutant import Edit, StaleEditError
 from raftkv_chaos.mutants.planting import pass_to_children, plant
@@ -90,12 +92,11 @@ def _in_child(hunt: Hunt) -> str:
 
 
 def _responds(child: int, pipe: int, limit_s: float) -> bool:
-    """Waits while the child uses the processor or waits for it, because the machine may be busy (proc(5): state, utime)."""
-    before_s = 0.0
+    """Waits while the child uses the processor or waits for it, because the machine may be busy."""
+    process, before_s = psutil.Process(child), 0.0
     while not select.select([pipe], [], [], IDLE_S)[0]:
-        fields = Path(f"/proc/{child}/stat").read_text().rpartition(")")[2].split()
-        used_s = int(fields[11]) / os.sysconf("SC_CLK_TCK")
-        if used_s > limit_s or (fields[0] != "R" and used_s < before_s + 1):
+        used_s = process.cpu_times().user
+        if used_s > limit_s or (process.status() != psutil.STATUS_RUNNING and used_s < before_s + 1):
             return False
         before_s = used_s
     return True

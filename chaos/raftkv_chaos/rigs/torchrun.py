@@ -10,6 +10,8 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from raftkv.embed.process import Process
 
 TORCHRUN = ("-m", "torch.distributed.run")
@@ -97,11 +99,7 @@ def rendezvous_flags(job: str, endpoints: str, backend: str = "raftkv") -> list[
 
 def descendants(pid: int) -> list[int]:
     """The processes that a process has started, and theirs."""
-    found: list[int] = []
-    ended = suppress(FileNotFoundError, ProcessLookupError)  # a process or a thread may end at any moment
-    with ended:
-        for task in Path(f"/proc/{pid}/task").iterdir():
-            with ended:
-                for child in map(int, (task / "children").read_text().split()):
-                    found += [child, *descendants(child)]
-    return found
+    try:
+        return [child.pid for child in psutil.Process(pid).children(recursive=True)]
+    except psutil.NoSuchProcess:
+        return []
