@@ -266,7 +266,7 @@ def test_the_manifest_of_a_file_that_another_job_still_uploads_is_no_orphan(tmp_
 
 
 def test_files_that_never_arrive_delay_a_process_once(monkeypatch):
-    monkeypatch.setenv("RAFTKV_STORAGE_TIMEOUT", " 2 min")
+    monkeypatch.setenv("RAFTKV_STORAGE_TIMEOUT", " 2m")
     clock = ManualClock()
     wait = Wait(clock, clock.advance)
     list(wait.attempts())
