@@ -96,7 +96,7 @@ async def test_no_write_fails_while_all_members_are_upgraded(
     assert restarted[-1] in {leader.client_url for leader in leaders}
     assert min(load.acknowledged) > 10
     assert [one.version for one in found.kvs] == load.acknowledged  # each write was applied exactly once
-    assert all("0.0.1" in version(node.endpoint) for node in cluster.nodes)
+    assert all("0.9.1" in version(node.endpoint) for node in cluster.nodes)
     for node in cluster.nodes:
         node.caller.ask(rpc.RangeRequest(key=b"writer/0"))
 

@@ -61,6 +61,8 @@ def test_data_backups_and_metrics_of_a_release(release, tmp_path):
         assert all(written.values())
         assert len(written["keys"][-1]) > 50
 
+        if release.name != RELEASES[-1]:  # a kill may leave job entries of older rules: see test_older_clusters.py
+            assert old.terminate() == 0
         assert restart(current) == written
         assert release.name != RELEASES[-1] or metrics - metrics_of(node) == set()
 

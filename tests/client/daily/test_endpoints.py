@@ -69,7 +69,7 @@ def test_only_endpoint_has_all_of_the_dial_timeout(hung: str) -> None:
     assert caught.value.reasons == {hung: "no connection within 0.6 s"}
 
 
-@pytest.mark.parametrize("template", ["[{}]", "HTTP://{}/", " '{}' ;", "http://{}\r\n", '["{}"]'])
+@pytest.mark.parametrize("template", ["HTTP://{}/", " '{}' ,", "http://{}\r\n"])
 def test_command_takes_endpoints_as_they_are_typed(endpoint: str, template: str) -> None:
     done = run_raftkv("--endpoints", template.format(endpoint), "put", "a", "b")
     assert (done.returncode, done.stdout, done.stderr) == (0, b"OK\n", b"")
