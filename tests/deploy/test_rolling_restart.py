@@ -115,3 +115,19 @@ def test_a_member_that_becomes_the_leader_meanwhile_is_restarted_last(start_clus
     command = [SCRIPT, "sh", "-c", f"raftkv move-leader {second.status().header.member_id:x} >/dev/null"]
     output = subprocess.run(command, env=environment, capture_output=True, text=True, check=True).stdout
     assert output.splitlines()[:3] == [f"restarting {node.client_url}" for node in (first, leader, second)]
+
+
+def test_no_member_is_restarted_while_a_voter_has_never_started(shell_path, tmp_path):
+    """The restart would end the quorum, although `endpoint health --cluster` passes."""
+    cluster = RaftkvCluster(tmp_path, size=3)
+    nodes = cluster.nodes[:2]
+    environment = {**os.environ, "PATH": shell_path, "RAFTKV_ENDPOINTS": nodes[0].endpoint, "PATIENCE": "0"}
+    try:
+        for node in nodes:
+            node.start()
+        cluster.wait_ready(nodes)
+        done = subprocess.run([SCRIPT, "true"], env=environment, capture_output=True, text=True, check=False)
+    finally:
+        cluster.stop()
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "see raftkv doctor" in done.stderr
