@@ -1,5 +1,6 @@
 """Members before the last release, and logs with job entries of older rules, get one error whose remedy works."""
 
+import json
 import subprocess
 import sys
 from contextlib import closing
@@ -7,7 +8,7 @@ from itertools import count
 
 import pytest
 
-from raftkv.client import BlockingClient
+from raftkv.client import BlockingClient, Place
 from raftkv.client.jobs.calls import change
 from raftkv.errors import UnimplementedError
 from raftkv.pb import rendezvous as pb
@@ -73,9 +74,11 @@ def kill_after_a_join(cluster, node):
     raise AssertionError
 
 
-def is_healthy(node):
-    command = [sys.executable, "-m", "raftkv_cli.main", "endpoint", "health", "--cluster", "--endpoints", node.endpoint]
-    return subprocess.run(command, capture_output=True, check=False, timeout=100).returncode == 0
+def is_whole(node):
+    """Whether `doctor` finds all members up."""
+    command = [sys.executable, "-m", "raftkv_cli.main", "doctor", "-w", "json", "--endpoints", node.endpoint]
+    findings = json.loads(subprocess.run(command, capture_output=True, check=False, timeout=100).stdout)
+    return not {"not-started", "unreachable", "no-leader"} & {each["check"] for each in findings}
 
 
 def upgrade_and_train(cluster, nodes, job):
@@ -103,7 +106,7 @@ def test_a_killed_member_of_07_is_salvaged_or_migrated_by_the_last_release(relea
     with closing(salvaged(node, tmp_path / "salvaged")) as engine:
         assert job.encode() in engine.get(Table.LIVE, b"after")
     start(last_release, cluster, [node])
-    cluster.wait_until(lambda: is_healthy(node), watched=node)
+    cluster.wait_until(lambda: is_whole(node), watched=node)
     upgrade_and_train(cluster, [node], job)
 
 
@@ -123,16 +126,17 @@ def test_a_cluster_whose_third_member_has_never_started_is_migrated_by_the_last_
 
     start(last_release, cluster, [first])
     cluster.wait_ready([first, second])
+    assert not is_whole(first)
     if absent == "started":
         start(last_release, cluster, [third])
     else:
         with BlockingClient(first.endpoint, timeout=60) as client:
             client.member_remove(next(each.ID for each in client.members().members if not each.clientURLs))
-    cluster.wait_until(lambda: is_healthy(first), watched=first)
+    cluster.wait_until(lambda: is_whole(first), watched=first)
     upgrade_and_train(cluster, [node for node in cluster.nodes if node.process.running], job)
 
 
-def test_that_cluster_rejects_new_agents_and_upgrades_directly_while_its_jobs_are_idle(last_release, cluster):
+def test_that_cluster_rejects_new_agents_and_workers_and_upgrades_directly_while_its_jobs_are_idle(last_release, cluster):
     nodes = cluster.nodes[:2]
     start(last_release, cluster, nodes)
     cluster.wait_ready(nodes)
@@ -140,7 +144,10 @@ def test_that_cluster_rejects_new_agents_and_upgrades_directly_while_its_jobs_ar
         participant = client.rendezvous("new").participant("a", SETTINGS)
         with pytest.raises(UnimplementedError, match="start or remove any member"), participant:
             participant.next_round()
-        assert join(client, "idle").rules == 0
+        worker = client.job(Place("idle", "a", join(client, "idle").token, worker=0, workers=2))
+        with pytest.raises(UnimplementedError, match="start or remove any member"):
+            worker.announce(1, "one of two shards", by_worker=True)
+        assert worker.latest() is None
         client.put("after", "idle")
     upgrade_and_train(cluster, nodes, "idle")
 
