@@ -97,7 +97,10 @@ def not_started(subject: str, member_id: int) -> Finding:
         check="not-started",
         subject=subject,
         problem="it was added to the cluster and has never started",
-        advice=f"Start it with --initial-cluster-state existing, or remove it: raftkv member remove {member_id:x}",
+        advice=(
+            "Start it: with --initial-cluster-state existing after `member add`, or with new if it is an initial member. "
+            f"Or remove it: raftkv member remove {member_id:x}"
+        ),
     )
 
 
