@@ -18,7 +18,6 @@ from raftkv.client.blocking_methods import BlockingTwin, Inner, blocking, closin
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.client.loop_thread import ThreadedCallback, Undo, close_on_loop, run_on_loop, start_on_loop
 from raftkv.errors import LostError
-from raftkv.recipes import _compat
 from raftkv.recipes.acquisition import Acquirable
 from raftkv.recipes.caller import ANY_THREAD, current_owner
 from raftkv.recipes.held import Held, Token
@@ -49,6 +48,7 @@ def abandon(held: Held, block: Block | None = None) -> None:
 
     if block is not None and block in held._work:
         held._work.remove(block)
+    held._queue_release()
     start_on_loop(release)
 
 
@@ -149,6 +149,9 @@ class BlockingHeld(BlockingRecipe[Held]):
             self._abandon(block)
             raise
 
+    def _on_closing(self) -> None:
+        self._inner._queue_release()
+
     def _abandon(self, block: Block | None) -> None:
         """As `abandon`, but leaves the release to another open `with` block of this hold, if there is one."""
         work = self._inner._work
@@ -190,7 +193,7 @@ class BlockingHeld(BlockingRecipe[Held]):
         """Returns whether the hold was lost. A withdrawn hand-over is no loss."""
         held = self._inner
         withdrawn = held._on_request_only and not held._request_pending
-        if _compat.enabled() and (self.ended._noticed or self.lost._noticed):  # it may have returned early for that reason
+        if self.ended._noticed or self.lost._noticed:  # it may have returned early for that reason
             withdrawn = False
         held._work.remove(block)
         return held.lost.is_set() and not withdrawn
@@ -220,7 +223,6 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
     def __init__(self, inner: Acquirable[AnyHeld], twin: Callable[[AnyHeld], Twin]) -> None:
         super().__init__(inner)
         self._twin = twin
-        self._attempts = _compat.TaskAttempts()
         HELD_LEASES.handle_signals()  # here, because the threads that acquire it may not be the main thread
         self._blocks: OpenBlocks[tuple[Twin, Block]] = OpenBlocks()
         self.name = inner.name
@@ -251,26 +253,29 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
             WaitCancelledError: `cancel` was called.
         """
         held = None
-        self._attempts.begin()
         try:
             held = self._run(self._inner.acquire(blocking, timeout, owner=current_owner()), Held.release)
-            self._attempts.record(held)
             return self._twin(held)
         except BaseException:
             if held is not None:
                 abandon(held)
-            self._attempts.record(None)
             raise
 
     def release(self) -> bool:
-        """Releases what this thread has acquired through this object, or else what another has. Returns whether it has ended a hold.
+        """Releases what this thread has acquired through this object. Returns whether it has ended a hold.
 
-        On an object that several callers share, a second call, or one after a loss or a failed `acquire`, may end the hold of
-        another caller. Use `held.release()`, or one object for each caller.
+        If the thread holds nothing, this releases what another one has acquired, as after `to_thread(lock.acquire)`. So a second
+        call may end the hold of another caller: on a shared object, use `held.release()`.
+
+        Raises:
+            NotHolderError: The thread holds nothing, and the call may not be meant for the hold of the other one.
         """
-        if self._attempts.release_is_late(self._inner._holds):
+        held = self._inner._to_release(current_owner())
+        if held is None:
             return False
-        return run_on_loop(self._inner.release(owner=current_owner()), shield=True)
+        was_held = not held.lost.announced
+        run_on_loop(held.release(), shield=held._queue_release)
+        return was_held
 
     locked = blocking(Acquirable.locked)
     contenders = blocking(Acquirable.contenders)

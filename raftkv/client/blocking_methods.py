@@ -44,6 +44,9 @@ class BlockingTwin(Generic[Inner]):
     def _run(self, work: Coroutine[Any, Any, R]) -> R:
         return run_on_loop(work)
 
+    def _on_closing(self) -> None:
+        """Called on the calling thread when a `shielded` or `closing` method is queued."""
+
     def _ensure_closing(self, close: Callable[[Any], Coroutine[Any, Any, None] | None]) -> None:
         """Closes the inner object after an interrupted `__exit__`, but not twice, which could cancel its clean-up."""
 
@@ -93,7 +96,7 @@ def shielded(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]) -> C
     """As `blocking`, for methods that end a hold: they continue in the background if the caller is interrupted."""
 
     def call(twin: Any, /, *args: P.args, **options: P.kwargs) -> R:
-        result: R = run_on_loop(_bound(method, twin)(*args, **options), shield=True)
+        result: R = run_on_loop(_bound(method, twin)(*args, **options), shield=twin._on_closing)
         return result
 
     return documented(call, method)
@@ -109,7 +112,7 @@ def closing(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, None] | No
             if closed is not None:
                 await closed
 
-        close_on_loop(work())
+        close_on_loop(work(), twin._on_closing)
 
     return documented(call, method)
 

@@ -268,7 +268,6 @@ class BlockingQueue(BlockingRecipe[Queue]):
             try:
                 yield job
             except BaseException as error:
-                claim._keep_for_work()
                 job._end_block(block, type(error), claim.failed if isinstance(error, Exception) else claim.release)
                 raise
             had_ended = claim.ended.is_set()  # `_end_block` reports an earlier loss

@@ -18,19 +18,21 @@ from raftkv.client.blocking_methods import BlockingTwin
 from raftkv.client.blocking_recipes import BlockingLeadership, off_loop
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.client.loop_thread import ThreadedCallback, close_on_loop, process_ends, run_on_loop
+from raftkv.client.pollers import Pollers
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import ClientClosedError, LostError, RaftKVError, RequestError
-from raftkv.recipes import _compat, arguments
+from raftkv.recipes import arguments
 from raftkv.recipes.caller import CALLING_THREAD
 from raftkv.recipes.dropped_cancellations import repeat_if_dropped
 from raftkv.recipes.election import CALLBACK_TERM, Election, Leadership
 from raftkv.recipes.health import Healthy
 from raftkv.recipes.held import describe, is_loss
 from raftkv.recipes.log import ClientLogger
+from raftkv.recipes.session import CLOSE_TIMEOUT_S
 from raftkv.recipes.signal import PROCESS_ENDS, Signal
 from raftkv.recipes.trouble import Trouble
 from raftkv.recipes.waiters import within
-from raftkv.recipes.work import Block
+from raftkv.recipes.work import FOLLOW_INTERVAL_S, Block
 
 RETRY_INTERVAL_S = 1.0
 """Pause before the next campaign after an error."""
@@ -108,25 +110,25 @@ class Elector:
         self._disconnected = Signal()
         self._block: Block
         """The main block of the last term."""
-        self._pollers = _compat.Pollers(
-            self._candidacy._health,
-            ttl=self._candidacy._lease_options.ttl,
-            has_stop_timeout=self._candidacy._stop_timeout_s is not None,
-            has_callback=on_started_leading is not None,
-        )
+        self._pollers = Pollers()
+        if self._candidacy._health is not None:
+            self._candidacy._health.counts_standby = self._pollers.is_feeder_overdue
 
     def __repr__(self) -> str:
         return describe(self, self.name, "stopped" if not self._running else "leader" if self._current() else "candidate")
 
     @property
     def is_leader(self) -> bool:
-        """False as soon as the lease may have ended, by the clock, so also right after a pause. Makes no call; for any thread."""
-        return self._pollers.read(self._current, with_token=False) is not None
+        """False as soon as the lease may have ended, by the clock, so also right after a pause. Makes no call; for any thread.
+
+        After a true result, the next leader waits until this task or thread reads again or ends. For monitoring, read `status`.
+        """
+        return self._pollers.read(self._current) is not None
 
     @property
     def leadership(self) -> Leadership | None:
         """The leadership with its fencing token while `is_leader`, otherwise None."""
-        return self._pollers.read(self._current, with_token=True)
+        return self._pollers.read(self._current)
 
     @property
     def status(self) -> ElectorStatus:
@@ -175,35 +177,45 @@ class Elector:
     async def stop(self, timeout: float | None = None) -> None:
         """Withdraws the candidate. A leader waits for its work, and then lets the next one lead. Idempotent.
 
-        A task or thread that a `working()` block has started does not wait, because that block may be waiting for it.
+        A call in a `working()` block, or in a task or thread that it has started, returns at once; the key stays for the block.
+        Without a `timeout`, the call waits for readers of `is_leader` only as long as the client's timeout.
 
         Raises:
             TimeoutError: The work has not left within `timeout` seconds. It resigns when it has.
         """
         seconds = arguments.optional_seconds("timeout", timeout)
-        campaign = await self._begin_stop(inf if seconds is None else seconds)
+        campaign = await self._begin_stop()
         work = () if self._leadership is None else self._leadership._work
         from_inside = any(block.running and block.encloses_caller and not block.main for block in work)
         if campaign is not None and not from_inside and asyncio.current_task() not in {campaign, self._ending}:
             async with within(seconds, lambda: f"the elector of {self.name} has not stopped"):
-                await (asyncio.wait([campaign]) if self._leadership is None else self._leadership._work.wait(campaign))
+                await self._wait_for(campaign, self._election._sessions.limit if seconds is None else inf)
 
-    async def _begin_stop(self, timeout_s: float = inf) -> "asyncio.Task[None] | None":
+    async def _wait_for(self, campaign: "asyncio.Task[None]", pollers_timeout_s: float) -> None:
+        """A poller may be an idle thread of a web server, for which a program must not wait forever before it closes the client."""
+        term = self._leadership
+        if term is None:
+            await asyncio.wait([campaign])
+            return
+        await term._work.wait(campaign, pollers_timeout_s)
+        await term._work.wait(campaign, except_for=self._pollers.block)
+        term._log_wait()
+
+    async def _begin_stop(self) -> "asyncio.Task[None] | None":
         self._stopping = True
         if self._campaign is None or not self._running:
             return None
-        self._pollers.stop_within(timeout_s / 2)
         self._campaign.cancel()
         if (term := self._leadership) is not None:
             block = self._block
             repeat_if_dropped(self._campaign, lambda: block.task is self._campaign)
             block.cancellable = False  # a second cancellation would interrupt the callback's clean-up
-            term._work.excuse(lambda each: each.is_caller and not each.main)
-            # In other programs, the term lasts during the callback's clean-up.
-            if term._is_explicit:
-                term._stop(term._timeout_s())
-            else:
-                term._begin_unlimited_wait()
+            term._work.keep_for_threads(block)
+            for each in term._work:
+                if not each.main:
+                    each.excuse_caller()
+            term._stop()
+            term._work.changed()
         return self._campaign
 
     async def __aenter__(self) -> Self:
@@ -237,23 +249,37 @@ class Elector:
         """Leads, resigns, and waits for overdue work, beside which this copy must not lead again. Raises LostError."""
         try:
             await self._lead(term)
-            while kept := await self._pollers.next_term(term):
+            while kept := await self._refuse_hand_over(term):
                 term = kept
                 await self._lead(term)
         finally:
             if process_ends():  # only daemon threads are left
                 term._work.excuse(lambda _: True)
+            elif term._session.ending:  # the event loop ends, which closes the client
+                term._work.give_up_after(CLOSE_TIMEOUT_S, lambda block: block is self._pollers.block)
             await _finished(asyncio.get_running_loop().create_task(_resign(term)))
         if not self._stopping:
-            await term._work.stopped(also_overdue=True)
+            await term._work.stopped(lambda block: block.busy and block is not self._pollers.block)
         term.check_lost()
+
+    async def _refuse_hand_over(self, term: Leadership) -> Leadership | None:
+        """Called after the callbacks. If an operator gives up while only pollers are left, returns a new term with the same key."""
+        health, polling = self._candidacy._health, self._pollers.block
+        while term._work.running and term._on_request_only and not (self._stopping or (health and health.unhealthy)):
+            if not term._request_pending and all(block is polling for block in term._work if block.running):
+                _LOG.warning("%s: hand-over refused, leading again: it has waited for %s", self.name, polling)
+                successor = term._with_same_key()
+                if health is not None:
+                    health.check_holder(successor)
+                return successor
+            await asyncio.wait([term._over], timeout=FOLLOW_INTERVAL_S)
+        return None
 
     async def _lead(self, term: Leadership) -> None:
         """Runs both callbacks. The term also ends when the cluster may have ended the lease with its connection."""
 
         def on_disconnected() -> None:
             _LOG.warning("%s: disconnected for longer than disconnect_grace, resigning", self.name)
-            self._pollers.stop_within(0)
             term._stop(inf, reason="it was disconnected for longer than disconnect_grace", grace_s=0)
 
         if term.ended.is_set() or self._disconnected.announced:
@@ -272,7 +298,7 @@ class Elector:
             block.uncancel()
             self._pollers.remove_caller()
             if not term._stopping:
-                term._stop(term._timeout_s())
+                term._stop()
             self._disconnected.remove_callback(on_disconnected)
             self._ending = asyncio.get_running_loop().create_task(self._end_term())
             self._ending.add_done_callback(lambda _: term._work.remove(block))
@@ -283,11 +309,9 @@ class Elector:
         try:
             await _call(self._on_started, term)
             if self._current():  # the callback may have caught the cancellation
-                self._pollers.callback_returned = True
                 await term.ended.wait()
         except Exception as error:  # noqa: BLE001   # any exception of the callback
             if not is_loss(error, self.name):
-                self._pollers.callback_returned = True
                 _LOG.exception("%s: on_started_leading failed, resigning", self.name)
 
     async def _end_term(self) -> None:
@@ -349,11 +373,10 @@ class BlockingElector(BlockingTwin[Elector]):
         self.name = self._inner.name
         self._in_order: ThreadedCallback[[Callable[[], None]]] = ThreadedCallback(lambda call: call())
         self._callback_thread: int | None = None
-        self._inner._pollers.has_callback = on_started_leading is not None
 
     @property
     def is_leader(self) -> bool:
-        """False as soon as the lease may have ended, by the clock, so also right after a pause. Makes no call."""
+        """False as soon as the lease may have ended, by the clock, so also right after a pause; see `Elector.is_leader`."""
         return self._inner.is_leader
 
     @property
@@ -380,14 +403,18 @@ class BlockingElector(BlockingTwin[Elector]):
     def stop(self, timeout: float | None = None) -> None:
         """Withdraws the candidate. A leader waits for its work, and then lets the next one lead. Idempotent.
 
-        It does not wait for tasks of the calling thread's event loop, which it blocks. The key stays until they have left.
+        It does not wait for `working()` blocks of the calling thread or its event loop. The key stays until they have left.
+        Without a `timeout`, it waits for readers of `is_leader` only as long as the client's timeout.
 
         Raises:
             TimeoutError: The work has not left within `timeout` seconds. It resigns when it has.
         """
-        self._inner._pollers.remove_caller()
         cannot_wait = threading.get_ident() == self._callback_thread or threads.in_hub()
-        close_on_loop(self._inner._begin_stop() if cannot_wait else self._inner.stop(timeout))
+        close_on_loop(self._inner._begin_stop() if cannot_wait else self._inner.stop(timeout), self._on_closing)
+
+    def _on_closing(self) -> None:
+        self._inner._stopping = True
+        self._inner._pollers.remove_caller()
 
     def __enter__(self) -> Self:
         self.start()

@@ -27,6 +27,7 @@ from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD
 
 Result = TypeVar("Result")
 Undo = Callable[[Result], Coroutine[Any, Any, object]]
+Shield = Callable[[], object]
 THREAD_NAME = "raftkv-client"
 
 
@@ -56,12 +57,15 @@ class LoopThread:
             raise created[0]
         self._loop = created[0]
 
-    def run(self, coroutine: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None, *, shield: bool = False) -> Result:
+    def run(
+        self, coroutine: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None, *, shield: Shield | None = None
+    ) -> Result:
         """Runs the coroutine on the event loop and returns its result. If the wait is interrupted, the coroutine is cancelled.
 
         Any other thread may call this, also from a coroutine of another event loop, which it blocks.
         `undo` gets a result that the caller does not get, because it was interrupted at the last moment.
-        With `shield`, an interruption ends only the wait, and the coroutine continues in the background.
+        With `shield`, an interruption ends only the wait, and the coroutine continues in the background. That idempotent function
+        is called on the calling thread as soon as it is certain that the coroutine will run.
 
         Raises:
             RaftKVError: The caller is this thread itself.
@@ -88,9 +92,11 @@ class LoopThread:
             self._keep(tasks[0])
             tasks[0].add_done_callback(_ignore_error)
 
+        on_queued = shield or bool
         context = copy_context()
         context.run(CALLING_THREAD.set, ANY_THREAD if threads.in_hub() else threading.get_ident())
         try:
+            on_queued()
             self._loop.call_soon_threadsafe(start, context=context)
             try:
                 done.wait()
@@ -101,6 +107,7 @@ class LoopThread:
                 raise CancelledError  # noqa: TRY301   # asyncio's own error would cancel a task of the caller
             return tasks[0].result()
         except BaseException:
+            on_queued()
             with suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(detach if shield else abandon)
             _end_daemon_thread()
@@ -130,11 +137,12 @@ class LoopThread:
                 "call it from another thread"
             )
 
-    def run_or_start(self, coroutine: Coroutine[Any, Any, object]) -> None:
+    def run_or_start(self, coroutine: Coroutine[Any, Any, object], shield: Shield = bool) -> None:
         """As `run` with `shield`, but on this thread itself it only starts the coroutine."""
         if threads.own_name() != THREAD_NAME:
-            self.run(coroutine, shield=True)
+            self.run(coroutine, shield=shield)
             return
+        shield()
         self._keep(self._loop.create_task(coroutine))
 
     def _keep(self, task: asyncio.Task[Any]) -> None:
@@ -255,7 +263,7 @@ def loop_thread() -> LoopThread:
     return _HOLDER.get()
 
 
-def run_on_loop(work: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None, *, shield: bool = False) -> Result:
+def run_on_loop(work: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None, *, shield: Shield | None = None) -> Result:
     """Runs the coroutine on the LoopThread of this process and returns its result; see `LoopThread.run`."""
     try:
         thread = loop_thread()
@@ -265,7 +273,7 @@ def run_on_loop(work: Coroutine[Any, Any, Result], undo: Undo[Result] | None = N
     return thread.run(work, undo, shield=shield)
 
 
-def close_on_loop(work: Coroutine[Any, Any, object]) -> None:
+def close_on_loop(work: Coroutine[Any, Any, object], shield: Shield = bool) -> None:
     """Runs work that closes or releases something. It continues in the background if the caller is interrupted.
 
     A destructor may call this at any time, also on the client's own thread, which does not wait, and when no thread can be started
@@ -278,7 +286,7 @@ def close_on_loop(work: Coroutine[Any, Any, object]) -> None:
         if isinstance(error, ClientClosedError) or _outlives_program():
             return
         raise
-    thread.run_or_start(work)
+    thread.run_or_start(work, shield)
 
 
 def start_on_loop(work: Callable[[], Coroutine[Any, Any, object]]) -> None:

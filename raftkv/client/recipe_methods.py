@@ -204,7 +204,7 @@ class RecipeMethods(ClientPart):
             disconnect_grace: Seconds after which a leader is replaced if its connection has closed unexpectedly, for example
                 because it was killed. None: after `ttl`.
             stop_timeout: Seconds after which a planned end deletes the key although the work has not left; math.inf: never.
-                None: `ttl` but at least 10 after `release()` or `resign()`, `ttl` after bad health, and otherwise never.
+                None: `ttl` after failed health checks, and otherwise never.
         """
         return Election(self._sessions, name, ttl=ttl, disconnect_grace=disconnect_grace, stop_timeout=stop_timeout)
 

@@ -398,6 +398,16 @@ class HeldAlreadyError(RecipeError):
         self.name = name
 
 
+class NotHolderError(RecipeError):
+    """`release()` of a lock object was called by a task or thread that does not hold it. The lock stays held."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(
+            f"{name} stays held, because another task or thread has acquired it: keep the result of acquire(), and call held.release()"
+        )
+        self.name = name
+
+
 class NotAcquiredError(RecipeError):
     """Another client holds the lock, and the caller does not wait (`blocking=False`)."""
 

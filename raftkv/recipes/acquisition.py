@@ -8,11 +8,13 @@ import asyncio
 from abc import ABC, abstractmethod
 from contextlib import suppress
 from functools import partial
+from math import inf
 from types import TracebackType
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar
 
-from raftkv.errors import LostError, NotAcquiredError, RequestError, SessionExpiredError
-from raftkv.recipes import _compat, arguments, key_names
+from raftkv.errors import LostError, NotAcquiredError, NotHolderError, RequestError, SessionExpiredError
+from raftkv.recipes import arguments, key_names
+from raftkv.recipes.caller import ANY_THREAD
 from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.contenders import Contender
 from raftkv.recipes.health import Health
@@ -180,7 +182,11 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         """
         self._stop_timeout_s = arguments.optional_seconds("stop_timeout", stop_timeout)
         self._owners: dict[AnyHeld, object] = {}
-        self._callers = _compat.Callers()
+        self._waiting = 0
+        self._has_failed = False
+        """Whether an `acquire` has failed or a hold was lost since the last `acquire` began."""
+        self._losers: set[object] = set()
+        """The owners whose last hold was lost, and who have not released it."""
         self._health: Health | None = None
         self.waiting_for: WaitingFor | None = None
         """Called with the key of the client that this one waits for."""
@@ -217,8 +223,6 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             ClientClosedError: The client was closed during the wait.
             WaitCancelledError: `cancel` was called.
         """
-        caller = owner or self._callers.task_that_calls(Acquirable.acquire)
-        self._callers.acquiring(caller)
         owner = owner or asyncio.current_task()
         identity = self._identity  # a semaphore or party returns a new one each time
         self._sessions.reject_reentry(identity, self.name, owner)
@@ -236,21 +240,27 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
                 return f"{self.name}: no health check has passed"
             return f"{NotAcquiredError(self.name)}: not acquired" if others else f"{self.name}: no response from the cluster"
 
+        self._waiting += 1
+        self._has_failed = False
+        self._losers.discard(owner)
         try:
             async with self._unless_cancelled(), within(seconds or None, missing):
                 held = await self._sessions.use(
                     self._lease_options,
                     lambda session: self._acquire_if_healthy(session, blocking=wait and seconds != 0, waiting_for=waiting_for),
                 )
-        except NotAcquiredError as error:
-            if wait:
+        except BaseException as error:
+            self._has_failed = True
+            if wait and isinstance(error, NotAcquiredError):
                 raise TimeoutError(str(error)) from None
             raise
+        finally:
+            self._waiting -= 1
         self._sessions.add_owner(identity, owner)
-        held._stop_timeout_s = self._stop_timeout_s
+        held._stop_timeout_s = inf if self._stop_timeout_s is None else self._stop_timeout_s
         self._owners[held] = owner
         held._over.add_done_callback(lambda _: self._owners.pop(held))
-        self._callers.acquired(caller, held)
+        held.lost.add_callback(partial(self._on_lost, owner))
         held.ended.add_callback(lambda: self._sessions.remove_owner(identity, owner))
         return held
 
@@ -261,23 +271,38 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             raise NotAcquiredError(self.name)
         return held
 
-    @_compat.records_caller
-    async def release(self, *, owner: object = None) -> bool:
-        """Releases what this task has acquired through this object, or else what another has. Returns whether it has ended a hold.
+    def _on_lost(self, owner: object) -> None:
+        self._has_failed = True
+        self._losers = {each for each in (*self._losers, owner) if not (isinstance(each, asyncio.Task) and each.done())}
 
-        On an object that several callers share, a second call, or one after a loss or a failed `acquire`, may end the hold of
-        another caller. Use `held.release()`, or one object for each caller.
+    async def release(self, *, owner: object = None) -> bool:
+        """Releases what this task has acquired through this object. Returns whether it has ended a hold.
+
+        If the task holds nothing, this releases what another one has acquired, as after `wait_for(lock.acquire())`. So a second
+        call may end the hold of another caller: on a shared object, use `held.release()`.
+
+        Raises:
+            NotHolderError: The task holds nothing, and the call may not be meant for the hold of the other one.
         """
-        if _compat.enabled():
-            held = cast("Held | None", self._callers.to_release(owner or self._callers.task_that_calls(Acquirable.release)))
-        else:
-            holds = [each for each in reversed(self._owners) if not each.inherited]
-            held = max(holds, key=lambda each: self._owners[each] == (owner or asyncio.current_task()), default=None)
+        held = self._to_release(owner or asyncio.current_task())
         if held is None:
             return False
         was_held = not held.lost.announced
         await held.release()
         return was_held
+
+    def _to_release(self, owner: object) -> AnyHeld | None:
+        """The hold that a `release` of this owner refers to. For any thread."""
+        owners = {held: each for held, each in self._owners.copy().items() if not (held.inherited or held._over.done())}
+        holds = sorted(owners, key=lambda held: (held.ended.is_set(), -held.token))
+        own = [held for held in holds if owners[held] == owner]
+        if own or not holds:
+            self._losers.discard(owner)
+            return next(iter(own), None)
+        without_block = [held for held in holds if not any(block.main and block.thread != ANY_THREAD for block in held._work)]
+        if not without_block or self._waiting or self._has_failed or owner in self._losers:
+            raise NotHolderError(self.name)
+        return without_block[0]
 
     async def locked(self) -> bool:
         """Whether any client, including this one, holds it or waits for it, according to the cluster."""

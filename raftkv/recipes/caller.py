@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-from collections.abc import Callable
 from contextvars import ContextVar
 
 CALLING_THREAD: ContextVar[int | None] = ContextVar("raftkv_calling_thread", default=None)
@@ -18,8 +17,6 @@ class ThreadOwner:
 
     def __init__(self, thread: int) -> None:
         self.thread = thread
-        self.done: Callable[[], bool] = lambda: False
-        """Whether the thread, or the job of a pool, that has last called `acquire` is known to have ended."""
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:

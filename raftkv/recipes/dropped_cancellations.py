@@ -9,9 +9,9 @@ import gc
 import inspect
 import sys
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple
-
-from raftkv.recipes._compat.calling_tasks import calling_tasks
 
 _SUSPENDED = frozenset({"coroutine", "coroutine_wrapper", "generator", "async_generator", "async_generator_asend"})
 
@@ -38,7 +38,7 @@ def _follow(task: asyncio.Task[Any], is_wanted: Callable[[], bool], followed: se
 
     def follow_children() -> None:
         for child in asyncio.all_tasks(task.get_loop()):
-            if child.cancelling() and child not in followed and task in calling_tasks(child):
+            if child.cancelling() and child not in followed and task in _awaiting(child):
                 _follow(child, is_wanted, followed)
 
     def after_its_next_step() -> None:
@@ -73,14 +73,41 @@ def _is_about_to_raise(task: Any) -> bool:
 
 def _wait_for_of(task: Any) -> _WaitFor | None:
     """The `wait_for` in which the task waits for the end of the call or for the timeout."""
-    suspended = [task.get_coro()]
-    for each in suspended:
+    for each in suspended_in(task):
         if getattr(each, "cr_code", None) is asyncio.wait_for.__code__ and each.cr_await is not None:
             variables = each.cr_frame.f_locals
             if "waiter" in variables and variables["waiter"] is task._fut_waiter:  # of 3.11
                 return _WaitFor(each, variables["fut"])
-        # `cr_await` would end at an asynchronous generator.
+    return None
+
+
+def suspended_in(task: asyncio.Task[Any]) -> list[Any]:
+    """The coroutines and generators in which a task waits, the outermost first. `cr_await` would end at an asynchronous generator."""
+    suspended = [task.get_coro()]
+    for each in suspended:
         suspended += [
             inner for inner in gc.get_referents(each) if type(inner).__name__ in _SUSPENDED and inner not in suspended
         ]
-    return None
+    return suspended
+
+
+def _awaiting(task: asyncio.Task[Any]) -> list[Any]:
+    """The task, and all futures that wait for it, as the done callbacks of 3.11 show."""
+    futures: list[Any] = [task]
+    for future in futures:
+        for callback, _ in future._callbacks or ():
+            for woken in _referents(callback):
+                is_new = isinstance(woken, asyncio.Future) and woken not in futures
+                if is_new and getattr(woken, "_fut_waiter", future) is future:
+                    futures.append(woken)  # a breadth-first search
+    return futures
+
+
+def _referents(callback: object) -> list[object]:
+    found = [getattr(callback, "__self__", None), *(callback.args if isinstance(callback, partial) else ())]
+    if isinstance(group := found[0], asyncio.TaskGroup):
+        found.append(getattr(group, "_on_completed_fut", None))
+    for cell in getattr(callback, "__closure__", None) or ():
+        with suppress(ValueError):  # the variable has no value yet
+            found.append(cell.cell_contents)
+    return found

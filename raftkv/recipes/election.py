@@ -15,7 +15,7 @@ from inspect import isawaitable
 from typing import NamedTuple, Self, TypeVar
 
 from raftkv.errors import HeldAlreadyError, LostError, NoElectedLeaderError, NotElectedError
-from raftkv.recipes import _compat, arguments, candidacy
+from raftkv.recipes import arguments, candidacy
 from raftkv.recipes.acquisition import Acquirable, take_turn
 from raftkv.recipes.arguments import DEFAULT_TTL_S
 from raftkv.recipes.caller import CALLING_THREAD
@@ -50,7 +50,6 @@ class Leadership(Held):
     """The leadership of an election, until it is released or lost."""
 
     _LOG, _LEVEL, _BEGUN, _ENDED = ClientLogger("election"), logging.INFO, "elected", "resigned"
-    _LEADS = True
 
     def __init__(self, name: str, session: Session, place: Position) -> None:
         super().__init__(name, session, place)
@@ -73,10 +72,9 @@ class Leadership(Held):
         """Ends this term without deleting its key, and returns the next one."""
         self._mark_released()
         successor = type(self)(self.name, self._session, self._candidacy)
-        successor._watched_revision = self._watched_revision
+        successor._watched_revision, successor._stop_timeout_s = self._watched_revision, self._stop_timeout_s
         return successor
 
-    @_compat.records_caller
     async def resign(self) -> None:
         """Lets the next candidate lead. The same as `release`."""
         await self.release()

@@ -6,6 +6,7 @@ unhealthy --a check passes--> candidate --elected--> holder --several checks fai
 """
 
 import asyncio
+import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -15,9 +16,11 @@ from functools import partial
 from inspect import isawaitable, iscoroutinefunction
 from math import inf
 from typing import TypeVar
+from weakref import ref
 
 from raftkv.clock import SystemClock
-from raftkv.recipes import _compat, arguments
+from raftkv.recipes import arguments
+from raftkv.recipes.caller import running_task
 from raftkv.recipes.held import Held
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.session import Session
@@ -72,12 +75,12 @@ class Watchdog:
         except RuntimeError:
             self._now = SystemClock().now
         self._fed_at = self._now()
-        self._feeder: _compat.Feeder | None = None
+        self._feeder: ref[object] | None = None
 
     def feed(self) -> None:
         """Reports that the work makes progress. Makes no call; for any thread."""
         self._fed_at = self._now()
-        self._feeder = _compat.Feeder()
+        self._feeder = ref(running_task() or threading.current_thread())
 
     def __call__(self) -> bool:
         """Whether it was fed in time."""

@@ -4,7 +4,11 @@
       |                                           |  after the grace, tasks are cancelled
       '---the lease ends, or the key is deleted---'---> lost: tasks are cancelled at once
 
-1. The work of a hold is its `with` block, function or callback, and each `with held.working():` in any task or thread.
+The key is deleted only when the work has ended or has itself released it, when the lease is lost, when an operator forces it, or
+after a time limit that the program has set.
+
+1. The work of a hold is its main block (`with` block, function or callback), each `with held.working():` in any task or thread, and
+   each call of `asyncio.to_thread` whose task the hold has cancelled. An elector adds the readers of `is_leader`.
 2. A loss sets `lost` and `ended`, and cancels the work of tasks. From then on only fencing protects.
 3. A planned end from outside sets `ended`, cancels tasks after the grace, and deletes the key as the diagram shows.
 4. Work that releases its own hold continues, and a function is never run again because its own program resigned.
@@ -21,13 +25,12 @@ import threading
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import aclosing, contextmanager
 from functools import partial
-from math import inf, isinf
+from math import inf
 from types import TracebackType
 from typing import Any, NoReturn, Self
 
 from raftkv.errors import ClientClosedError, CompactedError, LostError, RaftKVError, RequestError
 from raftkv.pb import kv, rpc
-from raftkv.recipes import _compat
 from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD, running_task
 from raftkv.recipes.key_names import HAND_OVER, hand_over_timeout_s
 from raftkv.recipes.log import ClientLogger
@@ -49,10 +52,8 @@ Attempt = Callable[[], Coroutine[Any, Any, Any]]
 
 GRACE_S = 3.0
 """After a planned end, a task has this time to leave without an error, but at most half of `stop_timeout`."""
-MIN_STOP_TIMEOUT_S = 10.0
-"""The default `stop_timeout` of a release is the TTL, but at least this."""
 LONG_WAIT_S = 10.0
-"""A wait for the work that has no limit is logged after this time."""
+"""A wait for the work is logged after this time."""
 HELPER_WAIT_S = 0.25
 """How long a release from inside the work waits for the rest of that work, which may be waiting for the release."""
 WATCH_AFTER_S = 0.05
@@ -112,8 +113,6 @@ class Held:
 
     _LOG, _LEVEL, _BEGUN, _ENDED = ClientLogger("lock"), logging.DEBUG, "acquired", "released"
     _EXCLUSIVE = True
-    _LEADS = False
-    _pollers: _compat.Pollers | None = None
 
     def __init__(self, name: str, session: Session, place: Position) -> None:
         session.check(name)  # the response may be late, and a block that begins after the loss would never be cancelled
@@ -124,14 +123,13 @@ class Held:
         self.lost = Signal(self._is_lost_by_clock)
         """Set when it is lost or must be handed over; not set when it is released."""
         self.lost_reason = ""
-        self.ended = Signal(self._is_lost_by_clock)
+        self.ended = Signal(lambda: self._release_queued or self._is_lost_by_clock())
         """Set when it is lost or released. The holder's helper tasks wait for this one."""
         self.hand_over_requested = Signal()
         """Set when an operator requests a hand-over. Code without a block should then release it."""
         self._session = session
-        self._stop_timeout_s: float | None = None
-        self._release_timeout_s = max(session.ttl, MIN_STOP_TIMEOUT_S)
-        """The default `stop_timeout` of a call of `release`."""
+        self._stop_timeout_s = inf
+        self._release_queued = False
         self._stopping = False
         self._released = False
         self._key_lost = False
@@ -149,7 +147,7 @@ class Held:
         self._has_waited = False
         """Whether a call has waited for the deletion. In an outage, the end of the block does not wait again."""
         self._checking: asyncio.Task[None] | None = None
-        self._long_wait: asyncio.TimerHandle | None = None
+        self._has_logged_wait = False
         session.holds[self] = None
         self._watching: asyncio.TimerHandle | asyncio.Task[None]
         self._watching = asyncio.get_running_loop().call_later(WATCH_AFTER_S, self._start_watching)
@@ -249,14 +247,13 @@ class Held:
         if self._session.inherited:
             self._session.check(self.name)
         if self._stopping:
+            self._cancel_enclosing_block()
             raise LostError(self.name, RELEASED)
 
     def check_lost(self) -> None:
         """Raises LostError if it was lost, but not if it was released, or if this is a forked child, which never held it."""
         if self._session.inherited:
             return
-        if self._stopping:
-            _compat.on_check_in_grace(self)
         if not (self._released or self.lost.announced):
             try:
                 self._session.check(self.name)
@@ -264,7 +261,13 @@ class Held:
                 self._lose(error.reason)
                 raise
         if self.lost.announced:
+            self._cancel_enclosing_block()
             raise LostError(self.name, self.lost_reason)
+
+    def _cancel_enclosing_block(self) -> None:
+        """Called before a check fails. In a `gather`, its error would end the block during the grace, but not the other tasks."""
+        if not self._over.done() and running_task() is not None:
+            self._work.cancel(lambda block: block.main and block.encloses_caller)
 
     def __reduce__(self) -> NoReturn:
         """Fails, because a process of its own does not hold this."""
@@ -307,16 +310,14 @@ class Held:
         result.header.CopyFrom(response.header)
         return result
 
-    @_compat.records_caller
     async def release(self) -> None:
         """Ends this hold and no other, so that the next client gets it. Idempotent.
 
-        The key stays until the work of other tasks and threads has left. A call from inside the work does not wait for that.
-        If the cluster does not respond within the client's timeout, or the caller is cancelled, this continues in the background.
+        The key stays until all `working()` blocks, and the work of other tasks and threads, have left. A call from inside the work
+        does not wait for that. After the client's timeout, or if the caller is cancelled, this continues in the background.
         """
         await self.release_in_time()
 
-    @_compat.records_caller
     async def release_in_time(self) -> bool:
         """As `release`. Returns whether the cluster has responded within the client's timeout."""
         return await self._end_hold(self._delete_key)
@@ -331,58 +332,63 @@ class Held:
             return True
         if asyncio.get_running_loop() is not self._over.get_loop():
             return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._end_hold(attempt), self._over.get_loop()))
-        self._resigned |= not self.ended.is_set()
-        self._work.excuse(lambda block: block.is_caller or not self._EXCLUSIVE)
+        self._resigned |= not (self.ended.announced or self._is_lost_by_clock())
+        self._excuse_caller()
         from_inside = CALLING_THREAD.get() == ANY_THREAD or any(block.encloses_caller for block in self._work)
-        grace_s = GRACE_S + HELPER_WAIT_S if from_inside else GRACE_S
-        from_inside = _compat.on_release(self, from_inside=from_inside)
-        self._stop(self._timeout_s(self._release_timeout_s), grace_s=grace_s, attempt=attempt)
-        return await self._deleted(HELPER_WAIT_S if from_inside else max(self._session.limit, grace_s + HELPER_WAIT_S))
+        self._stop(grace_s=GRACE_S + HELPER_WAIT_S if from_inside else GRACE_S, attempt=attempt)
+        responded = await self._deleted(HELPER_WAIT_S if from_inside else self._session.limit)
+        if not from_inside:
+            self._log_wait()
+        return responded
 
     async def _release_after_work(self) -> None:
-        """Called after the main block. Unlike `release`, it waits for all other work, and shortens no earlier `stop_timeout`."""
+        """Called after the main block. Unlike `release`, it waits for all other work without a timeout."""
         if self._session.abandoned or self._session.inherited or self._has_waited:
             return
-        self._work.excuse(lambda block: block.is_caller or not self._EXCLUSIVE)
+        self._excuse_caller()
         if not self._stopping:
-            self._stop(self._timeout_s())
+            self._stop()
         await self._deleted(inf)
+
+    def _queue_release(self) -> None:
+        """Called by a thread that passes a release to the event loop. No new work begins, even if that thread is interrupted."""
+        self._release_queued = True
+
+    def _excuse_caller(self) -> None:
+        self._work.excuse(lambda _: not self._EXCLUSIVE)
+        self._work.excuse_caller()
 
     async def _deleted(self, work_wait_s: float) -> bool:
         if not self._over.done():
-            await self._work.wait(self._over, None if isinf(work_wait_s) else work_wait_s)
+            await self._work.wait(self._over, work_wait_s)
         if self._deleting is None:
             return self._over.done()
         self._has_waited = True
         return await self._session.finish(self._deleting)
 
-    @property
-    def _is_explicit(self) -> bool:
-        """Whether the program has used `stop_timeout` or `working()`, and so was not written for 0.3."""
-        return self._stop_timeout_s is not None or self._work.declared
+    def _stop(
+        self, timeout_s: float | None = None, *, reason: str = "", grace_s: float = GRACE_S, attempt: Attempt | None = None
+    ) -> None:
+        """Begins a planned end, or shortens its times. With a `reason`, the program has not chosen it, so `lost` is set, too.
 
-    def _timeout_s(self, default_s: float = inf) -> float:
-        return default_s if self._stop_timeout_s is None else self._stop_timeout_s
-
-    def _stop(self, timeout_s: float, *, reason: str = "", grace_s: float = GRACE_S, attempt: Attempt | None = None) -> None:
-        """Begins a planned end, or shortens its times. With a `reason`, the program has not chosen it, so `lost` is set, too."""
+        `timeout_s`: in place of the hold's `stop_timeout`.
+        """
         if self._over.done():
             return
+        loop = self._over.get_loop()
+        timeout_s = self._stop_timeout_s if timeout_s is None else timeout_s
         if not self._stopping:
             self._stopping = True
-            if reason and not self._is_explicit and _compat.enabled():
-                grace_s = 0  # programs for 0.3 rely on stopping as after a loss
             if reason:
                 self._announce_loss(reason)
             self.ended.set()
             self._work.when(lambda: not self._work.running, partial(self._delete, attempt or self._delete_key))
             if self._work.running:
                 self._work.follow(self._over, partial(self._session.owners.set_stopping, self.key))
-                if isinf(timeout_s):
-                    self._begin_unlimited_wait()
+                loop.call_later(LONG_WAIT_S, self._log_wait)
         if self._work.running:
-            self._work.cancel_after(min(grace_s, timeout_s / 2) if self._EXCLUSIVE else 0)
-            self._work.give_up_after(timeout_s, lambda block: bool(block.task or block.thread), self._log_overlap)
+            loop.call_later(min(grace_s, timeout_s / 2) if self._EXCLUSIVE else 0, self._work.cancel)
+            self._work.give_up_after(timeout_s, bool, self._log_overlap)
 
     def _delete(self, attempt: Attempt) -> None:
         if not self._over.done():
@@ -398,7 +404,6 @@ class Held:
                 self._work.enter(None, ANY_THREAD)
             self._stop(stop_timeout_s, reason=reason)
 
-        self._release_timeout_s = max(self._release_timeout_s, stop_timeout_s)
         self._checking = self._session.start(check())
 
     @property
@@ -406,28 +411,22 @@ class Held:
         """Whether it is stopping because an operator has requested that, and still has its key."""
         return self.lost_reason == REQUESTED and not self._over.done() and not self._is_lost_by_clock()
 
-    def _excuse_closer(self) -> None:
-        self._work.excuse(lambda block: block.is_caller)
-        _compat.on_close(self)
-
-    def _begin_unlimited_wait(self) -> None:
-        if self._long_wait is None:
-            self._long_wait = self._over.get_loop().call_later(LONG_WAIT_S, self._log_long_wait)
-
-    def _log_long_wait(self) -> None:
-        if not self._over.done():
+    def _log_wait(self) -> None:
+        if not (self._over.done() or self._has_logged_wait):
+            self._has_logged_wait = True
             _OVERLAP_LOG.warning(
-                "%s: still stopping after %g s, and keeps its key for %s. End that work when `ended` is set. "
-                "If it polls `is_leader`, put each job into `with elector.working()` instead",
+                "%s: still stopping, and keeps its key for %s. End that work when `ended` is set",
                 self.name,
-                LONG_WAIT_S,
                 self._work.describe(),
             )
 
-    def _log_overlap(self) -> None:
+    def _log_overlap(self, block: Block) -> None:
         if self._EXCLUSIVE and not self._key_lost:
             _OVERLAP_LOG.error(
-                "%s: released although its work has not stopped; token %d is no longer valid", self.name, self.token
+                "%s: released although its work has not stopped; token %d is no longer valid. It has waited for %s",
+                self.name,
+                self.token,
+                block,
             )
 
     def _mark_released(self) -> None:
@@ -542,7 +541,7 @@ class Held:
         self._request_timeout_s = hand_over_timeout_s(request.value)
         self.hand_over_requested.set()
         if self._work.running or self._work.declared:
-            self._stop(self._timeout_s(), reason=REQUESTED)
+            self._stop(reason=REQUESTED)
 
     def _session_lost(self) -> None:
         self._lose(self._session.lost_reason)
@@ -557,7 +556,7 @@ class Held:
         self._end_watching()
         self.lost_reason = reason  # first, because a task on another thread reads it when it is cancelled
         for block in self._work:
-            block.cancel()
+            block.cancel(self._work.keep_for_threads if reason == CLOSED else bool)
         self._announce_loss(reason)
         if self._EXCLUSIVE:
             self._work.report_if_open(self._log_work_after_loss)

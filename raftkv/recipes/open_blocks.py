@@ -1,11 +1,11 @@
 """Pairs the end of a `with` block with its start. Python passes nothing from one to the other, and many blocks may share an object."""
 
 import asyncio
+import sys
 from typing import Generic, NamedTuple, TypeVar
 
-from raftkv.recipes._compat import block_site
-
 Entry = TypeVar("Entry")
+_DELEGATING = frozenset({"__enter__", "__exit__", "__aenter__", "__aexit__", "enter_context", "enter_async_context"})
 
 
 class _Opener(NamedTuple):
@@ -24,11 +24,11 @@ class OpenBlocks(Generic[Entry]):
 
     def enter(self, owner: object, entry: Entry) -> None:
         """Called at the start of a block, with its task or thread."""
-        self._entries[entry] = _Opener(block_site(), owner)
+        self._entries[entry] = _Opener(_block_site(), owner)
 
     def find(self, owner: object) -> Entry:
         """Returns the entry of the innermost block of this site. For methods that are called by hand, the owner decides."""
-        return self._innermost(block_site(), owner)
+        return self._innermost(_block_site(), owner)
 
     def discard(self, entry: Entry) -> None:
         """Idempotent, so a thread can repeat it after an interruption."""
@@ -36,7 +36,7 @@ class OpenBlocks(Generic[Entry]):
 
     def leave(self, owner: object) -> Entry:
         """As `find`, and removes the entry."""
-        entry = self._innermost(block_site(), owner)
+        entry = self._innermost(_block_site(), owner)
         del self._entries[entry]
         return entry
 
@@ -48,3 +48,15 @@ class OpenBlocks(Generic[Entry]):
             return opener.site is site, opener.owner == owner, isinstance(opener.owner, asyncio.Task) and opener.owner.done()
 
         return max(reversed(entries), key=evidence)
+
+
+def _block_site() -> object:
+    """The frame with the `with` statement, or the context manager that enters and leaves on its behalf.
+
+    Unlike the task or thread, that is the same at both ends of a block.
+    """
+    frame = sys._getframe(2).f_back  # None if C code calls, such as atexit
+    if frame is None or frame.f_code.co_name not in _DELEGATING:
+        return frame
+    manager = frame.f_locals.get("self")
+    return getattr(manager, "_exit_callbacks", manager)  # which `ExitStack.pop_all` moves to the new stack

@@ -115,10 +115,6 @@ class Job(Held):
         """Reports that the work has failed. The item is available again after a pause; after the last attempt it becomes a dead letter."""
         await self._end_hold(self._fail)
 
-    def _keep_for_work(self) -> None:
-        """Called when the block of `take` fails. The release that follows is not the program's, so it has no limit."""
-        self._release_timeout_s = inf
-
     async def _fail(self) -> None:
         queue, calls = self._queue, self._session.store
         if queue.retries.is_last(self.attempt):
@@ -264,7 +260,6 @@ class Queue(Cancellable):
         try:
             yield job
         except BaseException as error:
-            job._keep_for_work()
             try:
                 job._leave(block, error)
             finally:

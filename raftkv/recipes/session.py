@@ -73,8 +73,6 @@ class SessionHold(Protocol):
     _EXCLUSIVE: bool
     _work: "Work"
 
-    def _excuse_closer(self) -> None: ...
-
 
 class LeaseOptions(NamedTuple):
     """Times of a session's lease, in seconds."""
@@ -191,7 +189,7 @@ class Session:
     async def _wait_for_work(self) -> None:
         running = [held._work for held in self.holds if held._work.running]
         for work in running:
-            work.give_up_after(CLOSE_TIMEOUT_S, lambda block: block.task is None and block.thread is not None)
+            work.give_up_after(CLOSE_TIMEOUT_S, lambda block: block.task is None)
             work.give_up_after(0, lambda block: block.needs_calling_thread)
             work.give_up_after(self._keeper.remaining, lambda _: True)
         for work in running:

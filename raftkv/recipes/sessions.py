@@ -127,7 +127,7 @@ class Sessions:
         self._reset_if_replaced()
         for session in self._sessions.values():
             for held in list(session.holds):
-                held._excuse_closer()
+                held._work.excuse_caller()
 
     def revoke_after_work(self, revoke: Callable[[list[int]], object]) -> list[int]:
         """After `close`: returns the leases under which work has not left, and calls `revoke` for each when it has."""

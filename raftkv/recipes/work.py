@@ -1,22 +1,26 @@
 """The work of a hold: its open `with` blocks, in tasks and threads. `held` has the contract."""
 
 import asyncio
+import gc
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from contextvars import ContextVar
-from math import isinf
+from contextvars import Context, ContextVar
+from functools import partial
+from math import inf, isinf
 from typing import Any
 from weakref import ref
 
 from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD, running_loop
-from raftkv.recipes.dropped_cancellations import repeat_if_dropped
+from raftkv.recipes.dropped_cancellations import repeat_if_dropped, suspended_in
 from raftkv.recipes.signal import PROCESS_ENDS
 
 _ENCLOSING: ContextVar[tuple[ref["Block"], ...]] = ContextVar("raftkv_enclosing_blocks", default=())
 REPORT_AFTER_S = 5.0
 """After a loss, the block of a task that is still open after this time is logged."""
 FOLLOW_INTERVAL_S = 0.2
+CANCELLATION_STEPS = 16
+"""The iterations of the event loop within which a cancellation reaches the tasks of nested TaskGroups."""
 
 
 class Block:
@@ -28,7 +32,9 @@ class Block:
         self.main = main
         self.cancellable = True
         self.excused = False
-        """It has ended the hold itself, so it continues without the key."""
+        """It continues without the key."""
+        self.spared = False
+        """It has ended the hold itself, so only a loss cancels it."""
         self.overdue = False
         """It has not left in time."""
         self.cancellations = 0
@@ -52,7 +58,7 @@ class Block:
     @property
     def is_caller(self) -> bool:
         """Whether its own task or thread makes the current call."""
-        if self.task is asyncio.current_task() or self.thread == ANY_THREAD:
+        if (self.task is not None and self.task is asyncio.current_task()) or self.thread == ANY_THREAD:
             return True
         if self.thread is None or self.thread != CALLING_THREAD.get():
             return False
@@ -60,28 +66,34 @@ class Block:
 
     @property
     def needs_calling_thread(self) -> bool:
-        """Whether it is in a task that cannot run during the current call, which blocks the thread of its event loop."""
-        return not self.main and self.task is not None and self.thread == CALLING_THREAD.get()
+        """Whether it cannot end during the current call, which it makes itself or which blocks the thread of its event loop."""
+        return not self.main and (self.is_caller or (self.thread is not None and self.thread == CALLING_THREAD.get()))
+
+    def excuse_caller(self) -> None:
+        """If it makes the current call, which ends the hold, it is not cancelled. A main block also gives up the key.
+
+        A `working()` block keeps the key, because the call may come from a signal handler that has interrupted it.
+        """
+        if self.is_caller:
+            self.excused |= self.main
+            self.spared = True
 
     def __str__(self) -> str:
         if self.main:
             return "a call of release()" if self.thread == ANY_THREAD else "its block, function or callback"
-        if self.task is not None:
-            return f"working() in task {getattr(self.task.get_coro(), '__qualname__', self.task.get_name())}"
-        if self.thread is None:
-            return "code that polls is_leader"
-        names = {each.ident: each.name for each in threading.enumerate()}
-        return f"working() in thread {names.get(self.thread, self.thread)}"
+        runner = self.task or next((each for each in threading.enumerate() if each.ident == self.thread), None)
+        return f"working() in {name_of(runner) if runner else f'thread {self.thread}'}"
 
-    def cancel(self) -> None:
-        """Cancels the task, unless that is the caller, which gets an exception instead."""
+    def cancel(self, then: Callable[["Block"], object] = bool) -> None:
+        """Cancels the task, unless that is the caller, which gets an exception instead. Calls `then` before the task runs again."""
         if self.task is None or not self.cancellable or PROCESS_ENDS.is_set():
             return
         if self.task.get_loop() is not running_loop():
-            _call_on(self.task.get_loop(), self.cancel)
+            _call_on(self.task.get_loop(), lambda: self.cancel(then))
         elif self.task is not asyncio.current_task():
             self.cancellations += self.task.cancel()
             repeat_if_dropped(self.task, lambda: self.cancellations > 0)
+            then(self)
 
     def uncancel(self) -> bool:
         """Takes back the requests of `cancel`, and prevents further ones. Returns whether there were some, and no others."""
@@ -94,8 +106,29 @@ class Block:
         return self.task.cancelling() <= self._earlier_cancellations
 
 
+class ThreadCall(Block):
+    """A call of `asyncio.to_thread` whose task the hold has cancelled. The thread runs it in a context of its own."""
+
+    def __init__(self, context: Context, task: asyncio.Task[Any]) -> None:
+        super().__init__(None, None, main=False)
+        self.context = context
+        self._name = name_of(task)
+
+    @property
+    def is_entered(self) -> bool:
+        """Whether a thread is in the context. Only one thread at a time can enter it."""
+        try:
+            self.context.run(bool)
+        except RuntimeError:
+            return True
+        return False
+
+    def __str__(self) -> str:
+        return f"a call of to_thread() in {self._name}"
+
+
 class Work:
-    """The open blocks of one hold. Threads may call `enter`, `add` and `remove`; all else runs on the event loop."""
+    """The open blocks of one hold. Threads may call `enter`, `add`, `remove` and `changed`; all else runs on the event loop."""
 
     def __init__(self) -> None:
         self.declared = False
@@ -103,6 +136,7 @@ class Work:
         self._loop = asyncio.get_running_loop()
         self._blocks: list[Block] = []
         self._waiters: dict[Callable[[], object], Callable[[], bool]] = {}
+        self._poll: asyncio.TimerHandle | None = None
 
     def __iter__(self) -> Iterator[Block]:
         return iter(self._blocks.copy())
@@ -132,6 +166,10 @@ class Work:
         """Called at the end of a block."""
         self._blocks.remove(block)
         self._unwatch(block.task)
+        self.changed()
+
+    def changed(self) -> None:
+        """Called when a block may have ended."""
         if self._waiters:
             _call_on(self._loop, self._notify)
 
@@ -151,27 +189,50 @@ class Work:
             block.excused = True
         self._notify()
 
-    def cancel_after(self, seconds: float) -> None:
-        """Cancels the tasks that are still at work then, but none twice, which would interrupt its clean-up."""
+    def excuse_caller(self) -> None:
+        """Called by code that ends the hold; see `Block.excuse_caller`."""
+        for block in self:
+            block.excuse_caller()
+        self._notify()
 
-        def cancel() -> None:
-            for block in self:
-                if block.busy and not block.cancellations:
-                    block.cancel()
+    def cancel(self, chosen: Callable[[Block], bool] = bool) -> None:
+        """Cancels the chosen tasks that are at work, but none twice, which would interrupt its clean-up."""
+        for block in self:
+            if block.busy and not (block.spared or block.cancellations) and chosen(block):
+                block.cancel(self.keep_for_threads)
 
-        self._loop.call_later(seconds, cancel)
+    def keep_for_threads(self, block: Block, steps: int = CANCELLATION_STEPS) -> None:
+        """Called after a block's task was cancelled, on its event loop. The calls in threads that this abandons become work.
 
-    def give_up_after(
-        self, seconds: float, chosen: Callable[[Block], bool], report: Callable[[], object] | None = None
-    ) -> None:
+        A task waits for at least one iteration between `cancel` and its CancelledError, so a search in each iteration finds all.
+        """
+        if block not in self._blocks or not block.running:
+            return
+        known = {id(each.context) for each in self if isinstance(each, ThreadCall)}
+        for task in asyncio.all_tasks():
+            for context in gc.get_referents(*suspended_in(task)) if task.cancelling() else ():
+                if isinstance(context, Context) and id(context) not in known and ref(block) in context.get(_ENCLOSING, ()):
+                    known.add(id(context))
+                    self._blocks.append(call := ThreadCall(context, task))
+                    _call_on(self._loop, partial(self._remove_on_return, call, is_first=True))
+        if steps:
+            asyncio.get_running_loop().call_soon(self.keep_for_threads, block, steps - 1)
+
+    def _remove_on_return(self, call: ThreadCall, *, is_first: bool = False) -> None:
+        """Polls, because no event reports the return. At the first time, a thread may be about to begin the call."""
+        if is_first or call.is_entered:
+            self._loop.call_later(FOLLOW_INTERVAL_S, self._remove_on_return, call)
+        else:
+            self.remove(call)
+
+    def give_up_after(self, seconds: float, chosen: Callable[[Block], bool], report: Callable[[Block], object] = bool) -> None:
         """Makes the chosen blocks overdue if they are still running then, and calls `report` for each."""
 
         def give_up() -> None:
             for block in self:
                 if block.running and chosen(block):
+                    report(block)
                     block.overdue = True
-                    if report is not None:
-                        report()
             self._notify()
 
         if not isinf(seconds):
@@ -194,18 +255,23 @@ class Work:
                 block.task.add_done_callback(self._notify)
         self._notify()
 
-    async def stopped(self, *, also_overdue: bool = False) -> None:
-        """Returns when no block is running."""
+    async def stopped(self, is_pending: Callable[[Block], bool] = lambda block: block.running) -> None:
+        """Returns when no block is pending."""
         reached = asyncio.Event()
-        self.when(lambda: not (self.busy if also_overdue else self.running), reached.set)
+        self.when(lambda: not any(map(is_pending, self)), reached.set)
         await reached.wait()
 
-    async def wait(self, end: asyncio.Future[None], timeout_s: float | None = None) -> None:
-        """Waits for `end`, which follows the work. Returns earlier if all remaining work needs the caller's thread."""
+    async def wait(self, end: asyncio.Future[None], timeout_s: float = inf, *, except_for: Block | None = None) -> None:
+        """Waits for `end`, which follows the work. Returns earlier if all remaining work needs the caller, or is `except_for`."""
         stalled = self._loop.create_future()
-        if blocked := {block for block in self if block.running and block.needs_calling_thread}:
-            self.when(lambda: {block for block in self if block.running} <= blocked, lambda: stalled.set_result(None))
-        await asyncio.wait([end, stalled], timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+        on_stalled = partial(stalled.set_result, None)
+        if blocked := {block for block in self if block.running and (block.needs_calling_thread or block is except_for)}:
+            self.when(lambda: set() < {block for block in self if block.running} <= blocked, on_stalled)
+        try:
+            timeout = None if isinf(timeout_s) else timeout_s
+            await asyncio.wait([end, stalled], timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            self._waiters.pop(on_stalled, None)
 
     def describe(self) -> str:
         """Names the running blocks, for people."""
@@ -215,7 +281,6 @@ class Work:
         """Calls `report` periodically with the result of `describe`, until `end`."""
 
         def check() -> None:
-            self._notify()  # no event reports a task of another loop that ends without leaving its block
             if not end.done():
                 report(self.describe())
                 self.follow(end, report)
@@ -227,6 +292,20 @@ class Work:
             if callback in self._waiters and condition():
                 del self._waiters[callback]
                 callback()
+        if self._waiters and self._poll is None:
+            self._poll = self._loop.call_later(FOLLOW_INTERVAL_S, self._on_poll)
+
+    def _on_poll(self) -> None:
+        """No event reports the end of a thread, or of a task of another loop."""
+        self._poll = None
+        self._notify()
+
+
+def name_of(runner: asyncio.Task[Any] | threading.Thread) -> str:
+    """Names a task or thread, for people."""
+    if isinstance(runner, threading.Thread):
+        return f"thread {runner.name}"
+    return f"task {getattr(runner.get_coro(), '__qualname__', runner.get_name())}"
 
 
 def _call_on(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:

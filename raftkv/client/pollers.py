@@ -1,0 +1,101 @@
+"""The work of a program that polls `is_leader`: from a true result to the next false one, in each task and thread."""
+
+import asyncio
+import threading
+from collections.abc import Callable
+from contextvars import Context
+from typing import Any
+from weakref import ref
+
+from raftkv.recipes.caller import CALLING_THREAD, running_loop
+from raftkv.recipes.election import Leadership
+from raftkv.recipes.health import Watchdog
+from raftkv.recipes.signal import PROCESS_ENDS
+from raftkv.recipes.work import Block, Work, name_of
+
+Poller = asyncio.Task[Any] | threading.Thread
+MAX_NAMES = 3
+
+
+class Pollers:
+    """The tasks and threads whose last read of an elector was true. Any thread may call `read` and `remove_caller`."""
+
+    def __init__(self) -> None:
+        self.active = True
+        """False once the program has used `working()`."""
+        self.block: _Polling | None = None
+        """Represents them in the work of the last term."""
+        self._pollers: set[ref[Poller]] = set()  # unlike a WeakSet, it can be copied while another thread adds to it
+
+    def read(self, current: Callable[[], Leadership | None]) -> Leadership | None:
+        """Returns `current()`. If that is a term, the caller is at work from now on."""
+        term = current()
+        if term is not None and self.active and (caller := _caller()) is not None:
+            self._pollers.add(ref(caller, self._pollers.discard))
+            term = current()  # again, because the event loop ends the term and then reads the pollers
+        if term is None:
+            self.remove_caller()
+        return term
+
+    def remove_caller(self) -> None:
+        """The current task or thread is not at work."""
+        if (caller := _caller()) is not None:
+            self.remove(caller)
+
+    def remove(self, poller: Poller) -> None:
+        """The task or thread is not at work."""
+        if ref(poller) in self._pollers:
+            self._pollers.discard(ref(poller))
+            if self.block is not None:
+                self.block.work.changed()
+
+    def begin_term(self, term: Leadership) -> None:
+        """Makes the pollers work of this term, and no longer of an earlier one."""
+        if self.block is not None:
+            self.active &= not self.block.work.declared
+            self.block.work.remove(self.block)
+        self.block = _Polling(self, term._work)
+        Context().run(term._work.add, self.block)
+
+    def at_work(self) -> list[Poller]:
+        """The pollers that have not ended."""
+        if PROCESS_ENDS.is_set() or not self.active:
+            return []
+        return [poller for each in self._pollers.copy() if (poller := each()) is not None and _is_alive(poller)]
+
+    def is_feeder_overdue(self, watchdog: Watchdog) -> bool:
+        """Whether the last term has timed out in waiting for the poller that feeds the watchdog, which is still stuck."""
+        return self.block is not None and self.block.overdue and watchdog._feeder in list(map(ref, self.at_work()))
+
+
+class _Polling(Block):
+    """All pollers. They are never cancelled, and a closed client does not keep its lease for them."""
+
+    def __init__(self, pollers: Pollers, work: Work) -> None:
+        super().__init__(None, None, main=False)
+        self.work = work
+        self._pollers = pollers
+
+    @property
+    def busy(self) -> bool:
+        return not (self.excused or self.overdue or self.work.declared) and bool(self._pollers.at_work())
+
+    def excuse_caller(self) -> None:
+        for each in self._pollers.at_work():
+            if each.ident == CALLING_THREAD.get() if isinstance(each, threading.Thread) else each is asyncio.current_task():
+                self._pollers.remove(each)
+
+    def __str__(self) -> str:
+        names = ", ".join(sorted({name_of(each) for each in self._pollers.at_work()})[:MAX_NAMES])
+        return f"the next read of is_leader in {names} (a status page should read elector.status, and a job use working())"
+
+
+def _caller() -> Poller | None:
+    """None in a plain callback of an event loop, which ends before the loop continues."""
+    return asyncio.current_task() if running_loop() else threading.current_thread()
+
+
+def _is_alive(poller: Poller) -> bool:
+    if isinstance(poller, threading.Thread):
+        return poller in threading.enumerate()
+    return not (poller.done() or poller.get_loop().is_closed())
