@@ -255,7 +255,9 @@ class BlockingQueue(BlockingRecipe[Queue]):
             try:
                 if not had_ended:
                     claim.check_lost()
-                if not (claim.ended.is_set() or claim._over.done()):  # the block may have ended the claim, or begun to
+                if not (
+                    had_ended or claim.ended.announced or claim._over.done()
+                ):  # the block may have ended the claim, or begun to
                     await claim.done()
             finally:
                 await claim.release()

@@ -182,11 +182,11 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         """
         self._stop_timeout_s = arguments.optional_seconds("stop_timeout", stop_timeout)
         self._owners: dict[AnyHeld, object] = {}
+        self._lost: dict[AnyHeld, object] = {}
+        """As `_owners`, for holds that have ended without a release. Their late release must not end a newer hold."""
         self._waiting = 0
         self._has_failed = False
-        """Whether an `acquire` has failed or a hold was lost since the last `acquire` began."""
-        self._losers: set[object] = set()
-        """The owners whose last hold was lost, and who have not released it."""
+        """Whether an `acquire` has failed since the last one began."""
         self._health: Health | None = None
         self.waiting_for: WaitingFor | None = None
         """Called with the key of the client that this one waits for."""
@@ -242,7 +242,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
 
         self._waiting += 1
         self._has_failed = False
-        self._losers.discard(owner)
+        self._lost = {held: each for held, each in self._lost.copy().items() if each != owner and not held._release_queued}
         try:
             async with self._unless_cancelled(), within(seconds or None, missing):
                 held = await self._sessions.use(
@@ -259,8 +259,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         self._sessions.add_owner(identity, owner)
         held._stop_timeout_s = inf if self._stop_timeout_s is None else self._stop_timeout_s
         self._owners[held] = owner
-        held._over.add_done_callback(lambda _: self._owners.pop(held))
-        held.lost.add_callback(partial(self._on_lost, owner))
+        held._over.add_done_callback(lambda _: self._on_over(held))
         held.ended.add_callback(lambda: self._sessions.remove_owner(identity, owner))
         return held
 
@@ -271,9 +270,10 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             raise NotAcquiredError(self.name)
         return held
 
-    def _on_lost(self, owner: object) -> None:
-        self._has_failed = True
-        self._losers = {each for each in (*self._losers, owner) if not (isinstance(each, asyncio.Task) and each.done())}
+    def _on_over(self, held: AnyHeld) -> None:
+        if not held._release_queued:
+            self._lost[held] = self._owners[held]
+        del self._owners[held]
 
     async def release(self, *, owner: object = None) -> bool:
         """Releases what this task has acquired through this object. Returns whether it has ended a hold.
@@ -292,15 +292,17 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         return was_held
 
     def _to_release(self, owner: object) -> AnyHeld | None:
-        """The hold that a `release` of this owner refers to. For any thread."""
-        owners = {held: each for held, each in self._owners.copy().items() if not (held.inherited or held._over.done())}
-        holds = sorted(owners, key=lambda held: (held.ended.is_set(), -held.token))
-        own = [held for held in holds if owners[held] == owner]
-        if own or not holds:
-            self._losers.discard(owner)
-            return next(iter(own), None)
+        """The hold that a `release` of this owner refers to. It may be lost. For any thread."""
+        owners = self._owners.copy() | {held: each for held, each in self._lost.copy().items() if not held._release_queued}
+        holds = sorted((held for held in owners if not held.inherited), key=lambda held: (held.ended.is_set(), -held.token))
+        if own := [held for held in holds if owners[held] == owner]:
+            return own[0]
         without_block = [held for held in holds if not any(block.main and block.thread != ANY_THREAD for block in held._work)]
-        if not without_block or self._waiting or self._has_failed or owner in self._losers:
+        if not holds or holds[0].ended.is_set():
+            return next(iter(without_block), None)
+        if lost := [held for held in without_block if held.ended.is_set() and not held._release_queued]:
+            self._lost.pop(lost[0], None)  # of the two calls that are due, the later one can safely end the current hold
+        if lost or not without_block or self._waiting or self._has_failed:
             raise NotHolderError(self.name)
         return without_block[0]
 

@@ -32,7 +32,7 @@ from typing import Any, NoReturn, Self
 from raftkv.errors import ClientClosedError, CompactedError, LostError, RaftKVError, RequestError
 from raftkv.pb import kv, rpc
 from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD, running_task
-from raftkv.recipes.key_names import HAND_OVER, hand_over_timeout_s
+from raftkv.recipes.key_names import HAND_OVER
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.protocol import KV, OpenWatch, UnaryKV, WatchCreated
@@ -139,7 +139,6 @@ class Held:
         """Done when it is released or lost."""
         self._request_pending = False
         """Whether an operator still waits for a hand-over."""
-        self._request_timeout_s = inf
         self._watched_revision = place.revision
         self._work = Work()
         self._blocks: OpenBlocks[Block] = OpenBlocks()
@@ -328,6 +327,7 @@ class Held:
 
     async def _end_hold(self, attempt: Attempt) -> bool:
         """Ends the work, and then the hold by `attempt`, unless it has already ended. Returns the same as `release_in_time`."""
+        self._queue_release()
         if self._session.abandoned or self._session.inherited or self._has_waited:
             return True
         if asyncio.get_running_loop() is not self._over.get_loop():
@@ -343,6 +343,7 @@ class Held:
 
     async def _release_after_work(self) -> None:
         """Called after the main block. Unlike `release`, it waits for all other work without a timeout."""
+        self._queue_release()
         if self._session.abandoned or self._session.inherited or self._has_waited:
             return
         self._excuse_caller()
@@ -351,7 +352,7 @@ class Held:
         await self._deleted(inf)
 
     def _queue_release(self) -> None:
-        """Called by a thread that passes a release to the event loop. No new work begins, even if that thread is interrupted."""
+        """Called on the thread that releases, before the event loop gets the call. No new work begins, even after an interruption."""
         self._release_queued = True
 
     def _excuse_caller(self) -> None:
@@ -538,7 +539,6 @@ class Held:
         self._watched_revision, self._request_pending = revision, request is not None
         if request is None:
             return
-        self._request_timeout_s = hand_over_timeout_s(request.value)
         self.hand_over_requested.set()
         if self._work.running or self._work.declared:
             self._stop(reason=REQUESTED)

@@ -14,7 +14,6 @@ Locks of etcd's clients have the same names. The items of a queue have no lease,
 
 import re
 from collections.abc import Iterable
-from math import inf
 from typing import Final
 
 from raftkv.pb.kv import KeyValue
@@ -72,12 +71,3 @@ def owner_keys(kind: str, name: bytes, entries: Iterable[KeyValue]) -> set[bytes
         writer = next((place for place, key in enumerate(keys) if not key.startswith(name + b"read/")), len(keys))
         return set(keys[:writer])
     return set(keys[:1])
-
-
-def hand_over_timeout_s(value: bytes) -> float:
-    """The value of a request to hand over is the seconds for which its sender waits. Up to 0.4 it is empty."""
-    try:
-        seconds = float(value)
-    except ValueError:
-        return inf
-    return seconds if seconds >= 0 else inf

@@ -8,10 +8,9 @@ import anyio
 import pytest
 
 from raftkv.errors import LostError
-from raftkv.recipes._compat import private_names
 from raftkv.recipes.election import Election
 from raftkv.recipes.health import HealthCheck
-from raftkv.recipes.key_names import HAND_OVER, hand_over_timeout_s
+from raftkv.recipes.key_names import HAND_OVER
 from raftkv.recipes.lock import Lock
 from raftkv.recipes.party import Party
 from raftkv.recipes.queue import Queue
@@ -29,18 +28,6 @@ async def piece(held, seconds=1000, clean_up=0):
 
 async def resign(leadership):
     await leadership.resign()
-
-
-def test_each_private_name_exists():
-    assert private_names.missing() == []
-
-
-def test_a_python_that_lacks_a_private_name_gets_the_plain_contract(monkeypatch, request):
-    private_names.enabled.cache_clear()
-    request.addfinalizer(private_names.enabled.cache_clear)
-    monkeypatch.delattr(asyncio.tasks, "_GatheringFuture")
-    assert private_names.missing() == ["_children"]
-    assert not private_names.enabled()
 
 
 def test_a_loss_cancels_declared_work_at_once_and_no_more_can_begin():
@@ -89,7 +76,7 @@ def test_a_planned_end_gives_a_grace_and_keeps_the_key_until_stop_timeout(cause,
 
 @pytest.mark.parametrize("cause", ["request", "health"])
 @pytest.mark.parametrize("stop_timeout", [None, 20])
-def test_only_a_function_that_could_be_for_0_3_is_cancelled_as_after_a_loss(cause, stop_timeout):
+def test_a_function_gets_the_grace_with_and_without_a_stop_timeout(cause, stop_timeout):
     async def scenario(cluster):
         healthy = [True]
         check = HealthCheck(lambda: healthy, interval=0.1, failures=1) if cause == "health" else None
@@ -108,11 +95,11 @@ def test_only_a_function_that_could_be_for_0_3_is_cancelled_as_after_a_loss(caus
             await cancelled(leading)
         return bool(finished)
 
-    assert simulate(scenario) == (stop_timeout is not None)
+    assert simulate(scenario)
 
 
-@pytest.mark.parametrize(("cause", "seconds"), [("resign", 10), ("request", 103)])
-def test_by_default_a_resignation_has_a_limit_and_an_operator_has_none(cause, seconds):
+@pytest.mark.parametrize("cause", ["resign", "request"])
+def test_by_default_neither_a_resignation_nor_an_operator_has_a_limit(cause):
     async def scenario(cluster):
         async with client(cluster) as sessions:
             began = asyncio.get_running_loop().time()
@@ -124,7 +111,7 @@ def test_by_default_a_resignation_has_a_limit_and_an_operator_has_none(cause, se
                     else:
                         cluster.txn(txn([], [put(held.key + HAND_OVER, b"")]))
                     await settle(1000)
-            assert asyncio.get_running_loop().time() - began == pytest.approx(seconds, abs=0.5)
+            assert asyncio.get_running_loop().time() - began == pytest.approx(103, abs=0.5)
             assert cluster.keys() == []
             await asyncio.gather(stubborn, return_exceptions=True)
 
@@ -264,7 +251,7 @@ def test_a_failed_check_cancels_the_other_tasks_of_its_gather():
     simulate(scenario)
 
 
-def test_a_failed_check_cancels_neither_declared_work_nor_tasks_outside_of_the_hold():
+def test_a_failed_check_cancels_no_work_that_its_block_does_not_await():
     async def checks(held):
         await held.ended.wait()
         held.check()
@@ -272,7 +259,7 @@ def test_a_failed_check_cancels_neither_declared_work_nor_tasks_outside_of_the_h
     async def scenario(cluster):
         async def lead():
             async with held:
-                await asyncio.gather(checks(held), declared)
+                await asyncio.gather(checks(held))
 
         async with client(cluster) as sessions:
             held = await Election(sessions, "x").campaign().acquire()
@@ -312,12 +299,12 @@ def test_the_end_of_a_block_keeps_the_key_for_slow_work_and_logs_the_remedy(reci
     assert caplog.text.count("keeps its key for working() in task piece. End that work") == 1
 
 
-@pytest.mark.parametrize(("cause", "stop_timeout", "seconds"), [("health", 5, 25), ("resign", 5, 30), ("resign", 40, 60)])
-def test_bad_health_and_a_resignation_end_the_wait_after_a_block(cause, stop_timeout, seconds, caplog):
+@pytest.mark.parametrize(("cause", "seconds"), [("health", 25), ("resign", 103)])
+def test_only_bad_health_ends_the_wait_after_a_block(cause, seconds, caplog):
     async def scenario(cluster):
         loop = asyncio.get_running_loop()
         healthy = [True]
-        check = HealthCheck(lambda: healthy, interval=0.2, failures=1, stop_timeout=stop_timeout)
+        check = HealthCheck(lambda: healthy, interval=0.2, failures=1, stop_timeout=5)
         async with client(cluster) as sessions:
             async with Election(sessions, "x").campaign(healthy=check) as held:
                 stubborn = spawn(piece(held, clean_up=100))
@@ -328,14 +315,14 @@ def test_bad_health_and_a_resignation_end_the_wait_after_a_block(cause, stop_tim
             await asyncio.gather(stubborn, return_exceptions=True)
 
     simulate(scenario)
-    assert "released although its work has not stopped" in caplog.text
+    assert ("released although its work has not stopped" in caplog.text) == (cause == "health")
 
 
 def test_a_release_by_a_handler_that_the_block_of_a_lock_has_registered_comes_from_outside():
     async def scenario(cluster):
         async with client(cluster) as sessions:
             with suppress(LostError):
-                async with Lock(sessions, "x", stop_timeout=60) as held:
+                async with Lock(sessions, "x") as held:
                     asyncio.get_running_loop().call_soon(lambda: spawn(held.release()))  # as `add_signal_handler` calls it
                     await settle(2)
                     assert held.ended.is_set()
@@ -343,31 +330,6 @@ def test_a_release_by_a_handler_that_the_block_of_a_lock_has_registered_comes_fr
                     await settle(2)
                     pytest.fail("it is not cancelled after the grace")
             assert cluster.keys() == []
-
-    simulate(scenario)
-
-
-async def as_completed(call):
-    await next(asyncio.as_completed([call]))
-
-
-async def a_little_later(call):
-    task = spawn(call)
-    await settle(0.1)
-    await task
-
-
-@pytest.mark.parametrize(
-    "through", [spawn, asyncio.shield, asyncio.gather, lambda call: asyncio.wait_for(call, 5), as_completed, a_little_later]
-)
-def test_a_block_that_awaits_the_release_of_its_lock_continues(through):
-    async def release(held):
-        await held.release()
-
-    async def scenario(cluster):
-        async with client(cluster) as sessions, Lock(sessions, "x", stop_timeout=60) as held:
-            await through(release(held))
-            await settle(100)
 
     simulate(scenario)
 
@@ -387,6 +349,44 @@ def test_a_hold_without_a_block_outlasts_a_hand_over_only_before_its_first_worki
     simulate(scenario)
 
 
-@pytest.mark.parametrize("value", [b"", b"soon", b"nan", b"-1", b"\xff"])
-def test_a_request_without_a_valid_timeout_shortens_no_wait(value):
-    assert hand_over_timeout_s(value) == inf
+def test_a_release_from_outside_returns_after_the_clients_timeout_and_names_the_work(caplog):
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            sessions.limit = 5
+            held = await Lock(sessions, "x").acquire()
+            stubborn = spawn(piece(held, clean_up=100))
+            await settle()
+            async with asyncio.timeout(5.1):
+                await held.release()
+            assert "x: still stopping, and keeps its key for working() in task piece" in caplog.text
+            await settle(97)
+            assert cluster.keys() == [held.key]
+            await settle(2)
+            assert cluster.keys() == []
+            assert isinstance(stubborn.exception(), LostError)
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("end", ["leaves", "is lost"])
+def test_a_working_block_that_releases_keeps_the_key_and_only_a_loss_cancels_it(end):
+    async def job(held):
+        with held.working():
+            async with asyncio.timeout(0.01):
+                await held.release()
+            await settle(100)
+
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            held = await Lock(sessions, "x").acquire()
+            working = spawn(job(held))
+            await settle(50)
+            assert cluster.keys() == [held.key]
+            assert not working.done()
+            if end == "is lost":
+                cluster.delete(held.key)
+            await settle(1 if end == "is lost" else 51)
+            assert isinstance(working.exception(), LostError) == (end == "is lost")
+            assert cluster.keys() == []
+
+    simulate(scenario)

@@ -7,12 +7,13 @@ import pytest
 from raftkv.errors import ClientClosedError
 from raftkv.recipes.election import Election
 from raftkv.recipes.health import Watchdog
+from raftkv.recipes.held import GRACE_S
 from raftkv.recipes.party import Party
 from tests.recipes.memory_cluster import cancelled, client, kv_of, settle, simulate, spawn
 
 
 @pytest.mark.parametrize("failure", ["returned False", "raised OSError", "has not returned"])
-def test_a_leader_hands_over_within_a_ttl_and_campaigns_only_while_it_is_healthy(failure, caplog):
+def test_a_leader_hands_over_within_a_ttl_and_the_grace_and_campaigns_only_while_it_is_healthy(failure, caplog):
     failures = []
 
     async def healthy():
@@ -28,7 +29,7 @@ def test_a_leader_hands_over_within_a_ttl_and_campaigns_only_while_it_is_healthy
             failures.append(failure)
             await settle(5)
             assert cluster.keys()
-            await settle(5)
+            await settle(5 + GRACE_S)
             revision = cluster.store.revision
             await settle(30)
             assert (cluster.keys(), cluster.store.revision) == ([], revision)

@@ -1,43 +1,17 @@
-"""A hold and its work end together, and no caller ends the hold of another by accident."""
+"""A hold and its work end together."""
 
 import asyncio
-import inspect
 from contextlib import AsyncExitStack, nullcontext
 
 import pytest
 
 from raftkv.errors import LostError
-from raftkv.recipes.election import Election, Leadership
+from raftkv.recipes.election import Election
 from raftkv.recipes.key_names import HAND_OVER
 from raftkv.recipes.lock import Lock
 from raftkv.recipes.requests import put, txn
 from raftkv.recipes.semaphore import Semaphore
-from tests.recipes.memory_cluster import cancelled, client, settle, simulate, spawn
-
-
-async def hold(lock):
-    async with lock:
-        await settle(1000)
-
-
-@pytest.mark.parametrize("before", ["lost", "released", "timed out"])
-def test_a_late_release_does_not_end_the_hold_of_another_task(before):
-    async def scenario(cluster):
-        async with client(cluster) as sessions:
-            lock = Lock(sessions, "x")
-            if before == "lost":
-                cluster.delete((await lock.acquire()).key)
-            elif before == "released":
-                await (await lock.acquire()).release()
-            other = spawn(hold(lock))
-            await settle()
-            if before == "timed out":
-                with pytest.raises(TimeoutError):
-                    await asyncio.wait_for(lock.acquire(), 1)
-            assert [await lock.release(), await lock.release(), await lock.locked()] == [False, False, True]
-            await cancelled(other)
-
-    simulate(scenario)
+from tests.recipes.memory_cluster import client, settle, simulate, spawn
 
 
 def test_an_exit_stack_releases_its_own_place():
@@ -85,17 +59,6 @@ async def in_group(call):
         group.create_task(call)
 
 
-@pytest.mark.parametrize("through", [in_group, asyncio.shield, asyncio.gather, spawn, lambda call: asyncio.wait_for(call, 9)])
-def test_a_block_that_awaits_its_own_release_continues(through):
-    async def scenario(cluster):
-        async with client(cluster) as sessions, Lock(sessions, "x") as held:
-            await through(held.release())
-            await settle()
-            assert cluster.keys() == []
-
-    simulate(scenario)
-
-
 def test_a_lease_lasts_while_its_holder_cleans_up_after_all_tasks_were_cancelled():
     async def scenario(cluster):
         async with client(cluster) as sessions, Lock(sessions, "x", ttl=2) as held:
@@ -107,40 +70,34 @@ def test_a_lease_lasts_while_its_holder_cleans_up_after_all_tasks_were_cancelled
     simulate(scenario)
 
 
-def test_a_former_holder_releases_for_a_running_task():
-    async def produce(lock):
-        await lock.acquire()
-        await settle(1000)
-
-    async def scenario(cluster):
-        async with client(cluster) as sessions:
-            async with (lock := Lock(sessions, "x")):
-                producer = spawn(produce(lock))
-            await settle()
-            assert [await lock.release(), await lock.locked()] == [True, False]
-            await cancelled(producer)
-
-    simulate(scenario)
-
-
 async def release(held):
     await held.release()
 
 
-@pytest.mark.parametrize("call", ["held", "object", "resign", "helper of a lock"])
-def test_a_block_that_starts_its_own_release_continues(call):
+@pytest.mark.parametrize("through", [in_group, asyncio.shield, asyncio.gather, spawn])
+@pytest.mark.parametrize("seconds", [1, 9])
+def test_a_release_by_a_helper_keeps_the_key_for_the_block_and_cancels_it_after_the_grace(through, seconds):
     async def scenario(cluster):
         async with client(cluster) as sessions:
-            source = Lock(sessions, "x") if call == "helper of a lock" else Election(sessions, "x").campaign()
-            async with source as held:
-                calls = {"held": type(held).release, "object": lambda _: source.release(), "resign": Leadership.resign}
-                releasing = spawn(calls.get(call, release)(held))
-                await settle(1)
-                assert cluster.keys() == []
-                await releasing
+            with nullcontext() if seconds == 1 else pytest.raises(LostError):
+                async with Lock(sessions, "x") as held:
+                    await through(held.release())
+                    await settle(seconds)
+                    assert cluster.keys() == [held.key]
+            assert cluster.keys() == []
 
     simulate(scenario)
-    assert inspect.iscoroutinefunction(Leadership.resign)
+
+
+@pytest.mark.parametrize("call", ["held", "object"])
+def test_a_block_that_releases_itself_gives_up_the_key_and_continues(call):
+    async def scenario(cluster):
+        async with client(cluster) as sessions, (lock := Lock(sessions, "x")) as held:
+            await (held if call == "held" else lock).release()
+            assert cluster.keys() == []
+            await settle(100)
+
+    simulate(scenario)
 
 
 @pytest.mark.parametrize(
@@ -166,7 +123,7 @@ def test_a_leader_whose_gathered_work_stops_by_itself_gets_no_error():
     async def scenario(cluster):
         async with client(cluster) as sessions, Election(sessions, "x").campaign() as held:
             await asyncio.gather(held.ended.wait(), release(held))
-            assert cluster.keys() == []
+        assert cluster.keys() == []
 
     simulate(scenario)
 
@@ -200,8 +157,7 @@ def test_work_beside_a_resignation_ends_before_the_key_is_deleted(together, seco
             with nullcontext() if seconds == 1 else pytest.raises(LostError):
                 async with Election(sessions, "x").campaign() as held:
                     await together(work(cluster, seen := []), release(held))
-                    assert cluster.keys() == []
-            assert seen == [held.key]
+            assert (seen, cluster.keys()) == ([held.key], [])
 
     simulate(scenario)
 
@@ -215,17 +171,6 @@ def test_two_resignations_do_not_wait_for_each_other(together):
             Election(sessions, "y").campaign() as y,
         ):
             await together(x.resign(), y.resign())
-            assert cluster.keys() == []
-
-    simulate(scenario)
-
-
-@pytest.mark.parametrize("together", [asyncio.gather, all_in_group, all_by_wait])
-def test_a_leader_that_calls_resign_itself_may_wait_for_its_successor(together):
-    async def scenario(cluster):
-        async with client(cluster) as first, client(cluster) as second, Election(first, "x").campaign() as held:
-            await together(held.resign(), Election(second, "x").campaign().acquire())
-            (key,) = cluster.keys()
-            assert key != held.key
+        assert cluster.keys() == []
 
     simulate(scenario)

@@ -54,16 +54,11 @@ def test_a_watchdog_resigns_for_a_thread_that_hangs(client, name, caplog):
     assert [each.levelname for each in caplog.records if "has not stopped" in each.message] == ["ERROR"]
 
 
-@pytest.mark.parametrize("declared_by", ["stop_timeout", "working"])
 @pytest.mark.parametrize("end", ["request", "stop"])
-def test_reading_is_leader_changes_nothing_where_the_work_is_declared(cluster, client, name, *, declared_by, end, caplog):
-    options = (
-        {"stop_timeout": 600, "on_started_leading": lambda held: held.ended.wait()} if declared_by == "stop_timeout" else {}
-    )
-    elector = client.elector(name, ttl=600, healthy=lambda: True, **options)
-    if declared_by == "working":
-        with elector.working() as leadership:
-            assert leadership is None
+def test_reading_is_leader_changes_nothing_where_the_work_is_declared(cluster, client, name, end, caplog):
+    elector = client.elector(name, ttl=600, healthy=lambda: True)
+    with elector.working() as leadership:
+        assert leadership is None
     with elector, ThreadPoolExecutor(1) as handler:
         cluster.wait_until(lambda: handler.submit(lambda: elector.is_leader).result())
         token = client.election(name).leader().token
@@ -72,7 +67,7 @@ def test_reading_is_leader_changes_nothing_where_the_work_is_declared(cluster, c
         else:
             elector.stop()
         cluster.wait_until(lambda: not client.verify(token))
-    assert "has not read" not in caplog.text
+    assert "read of is_leader" not in caplog.text
 
 
 @pytest.mark.parametrize("declares", [False, True])
@@ -117,7 +112,30 @@ def test_stop_waits_for_the_work_of_other_threads_but_not_for_its_caller(cluster
             assert isinstance(other.submit(elector.stop, 0.2).exception(), TimeoutError)
             assert client.verify(leadership.token)
             elector.stop(30)
-            assert not client.verify(leadership.token)
+            assert client.verify(leadership.token)
+        elector.stop(30)
+        assert not client.verify(leadership.token)
+
+
+@pytest.mark.parametrize("call", ["elector.stop()", "leadership.resign()", "client.close()"])
+def test_a_signal_handler_that_ends_the_term_leaves_the_key_to_the_interrupted_job(cluster, name, call):
+    output = run(f"""
+        import signal, time
+        from raftkv.client import BlockingClient
+
+        client, rival = BlockingClient({cluster.endpoints}), BlockingClient({cluster.endpoints}, timeout=30)
+        elector = client.elector("{name}", ttl=600)
+        signal.signal(signal.SIGTERM, lambda *_: {call})
+        elector.start()
+        while not elector.status.is_leader:
+            time.sleep(0.01)
+        with elector.working() as leadership:
+            signal.raise_signal(signal.SIGTERM)
+            time.sleep(0.3)
+            print(leadership.ended.is_set(), rival.verify(leadership.token))
+        rival.election("{name}").campaign(timeout=30).acquire()
+    """)
+    assert output == "True True\n"
 
 
 @pytest.mark.parametrize("caller", ["task", "thread"])

@@ -3,8 +3,6 @@
 import asyncio
 import queue
 import threading
-import time
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -147,28 +145,6 @@ def test_wrong_argument_is_named_at_the_call(client, wrong):
         client.elector("x", **wrong)
 
 
-@pytest.mark.parametrize("cause", ["request", "bad health", "resign", "stop"])
-def test_hand_over_waits_until_a_polling_program_has_seen_it(cluster, client, name, cause):
-    events, healthy = queue.Queue(), [True]
-    check = HealthCheck(lambda: healthy, interval=0.2)
-    with recording(client, name, events, "a", ttl=600, healthy=check) as first:
-        assert take(events, 1) == ["a started"]
-        leadership = first.leadership  # a piece of work begins
-        with recording(client, name, events, "b"):
-            cluster.wait_until(lambda: len(client.election(name).contenders()) == 2)
-            if cause == "request":
-                client.put(leadership.key + HAND_OVER, "")
-            elif cause == "bad health":
-                healthy.clear()
-            else:
-                threading.Thread(target=leadership.resign if cause == "resign" else first.stop).start()
-            assert take(events, 1) == ["a stopped"]
-            with pytest.raises(queue.Empty):
-                events.get(timeout=0.3)
-            assert not first.is_leader
-            assert take(events, 1) == ["b started"]
-
-
 def test_request_that_is_withdrawn_during_a_piece_of_work_is_refused(client, name, caplog):
     events = queue.Queue()
     with recording(client, name, events, "a", healthy=HealthCheck(lambda: True, stop_timeout=0)) as first:
@@ -184,7 +160,7 @@ def test_request_that_is_withdrawn_during_a_piece_of_work_is_refused(client, nam
             assert take(events, 1) == ["a stopped"]
             assert not first.is_leader
             assert take(events, 1) == ["b started"]
-    assert "refused, leading again: MainThread has not read is_leader again" in caplog.text
+    assert "refused, leading again: it has waited for the next read of is_leader in thread MainThread" in caplog.text
 
 
 def test_copy_whose_polling_thread_is_stuck_does_not_lead_again(cluster, client, name):
@@ -215,42 +191,6 @@ def test_callback_that_campaigns_in_its_own_election_gets_an_error(client, name)
         assert rejected.wait(30)
 
 
-@pytest.mark.parametrize("cause", ["resign", "stop"])
-def test_status_page_does_not_delay_an_elector_whose_callback_works(client, name, cause, monkeypatch):
-    monkeypatch.setattr("raftkv.recipes._compat.pollers.MAX_WAIT_S", 600)
-    terms, events = queue.Queue(), queue.Queue()
-    with client.elector(name, ttl=600, on_started_leading=terms.put) as first:
-        (leadership,) = take(terms, 1)
-        assert first.is_leader
-        ending = threading.Thread(target=leadership.resign if cause == "resign" else first.stop)
-        with recording(client, name, events, "b"):
-            ending.start()
-            ending.join(20)
-            assert not ending.is_alive()
-            assert client.get(leadership.key) is None
-
-
-@pytest.mark.parametrize("end", ["stop", "close"])
-def test_work_that_only_is_leader_guards_is_named_if_the_successor_may_overlap_it(cluster, name, end, caplog):
-    with (
-        cluster.client(timeout=30) as client,
-        client.elector(name, healthy=HealthCheck(lambda: True, stop_timeout=0)) as elector,
-    ):
-        cluster.wait_until(lambda: elector.is_leader)
-        ending = threading.Thread(target=elector.stop if end == "stop" else client.close)
-        ending.start()
-        ending.join()
-        assert "handing over although MainThread has not read is_leader again" in caplog.text
-
-
-def test_close_does_not_wait_for_the_thread_that_calls_it(cluster, name, caplog):
-    with cluster.client(timeout=30) as client:
-        elector = client.elector(name, ttl=600)
-        elector.start()
-        cluster.wait_until(lambda: elector.is_leader)
-    assert "has not read is_leader again" not in caplog.text
-
-
 async def test_stop_ends_a_callback_that_loops_over_wait_for(cluster, name):
     leads, items = asyncio.Event(), asyncio.Queue()
 
@@ -271,59 +211,6 @@ async def test_stop_ends_a_callback_that_loops_over_wait_for(cluster, name):
             await elector.stop(timeout=30)
 
 
-@pytest.mark.parametrize("cause", ["request", "bad health", "stop"])
-@pytest.mark.parametrize("callback", ["has returned", "runs"])
-def test_hand_over_waits_for_a_loop_that_polls_beside_a_callback(cluster, client, name, callback, cause):
-    terms, healthy = queue.Queue(), [True]
-    check = None if cause == "request" else HealthCheck(lambda: healthy, interval=0.2)
-
-    def lead(leadership):
-        terms.put(leadership)
-        if callback == "runs":
-            leadership.ended.wait()
-
-    with client.elector(name, ttl=600, healthy=check, on_started_leading=lead) as elector:
-        (leadership,) = take(terms, 1)
-        if callback == "has returned":
-            cluster.wait_until(lambda: elector._inner._pollers.callback_returned)
-        assert elector.is_leader
-        if cause == "request":
-            client.put(leadership.key + HAND_OVER, "")
-        elif cause == "bad health":
-            healthy.clear()
-        else:
-            threading.Thread(target=elector.stop).start()
-        assert leadership.ended.wait(30)
-        time.sleep(0.3)  # the rest of a piece of work
-        assert client.verify(leadership.token)
-        assert not elector.is_leader
-        cluster.wait_until(lambda: not client.verify(leadership.token))
-
-
-@pytest.mark.parametrize("limit", ["maximum", "withdrawn", "request", "stop"])
-def test_status_page_beside_a_running_callback_only_delays_a_hand_over(cluster, client, name, limit, *, monkeypatch, caplog):
-    monkeypatch.setattr("raftkv.recipes._compat.pollers.MAX_WAIT_S", 600 if limit in {"request", "stop"} else 0.3)
-    terms = queue.Queue()
-
-    def lead(leadership):
-        terms.put(leadership)
-        leadership.ended.wait()
-
-    with client.elector(name, ttl=600, healthy=lambda: True, on_started_leading=lead) as elector:
-        (leadership,) = take(terms, 1)
-        assert elector.is_leader
-        if limit == "stop":
-            with ThreadPoolExecutor(1) as other:
-                other.submit(elector.stop, 0.4)
-        else:
-            client.put(leadership.key + HAND_OVER, "0.4" if limit == "request" else "")
-        if limit == "withdrawn":
-            assert leadership.ended.wait(30)
-            client.delete(leadership.key + HAND_OVER)
-        cluster.wait_until(lambda: not client.verify(leadership.token))
-    assert "handing over although MainThread has not read is_leader again" in caplog.text
-
-
 @pytest.mark.parametrize("stop_timeout", [None, float("inf")])
 async def test_stop_logs_a_long_wait_for_the_clean_up_of_a_callback(cluster, name, stop_timeout, monkeypatch, caplog):
     monkeypatch.setattr("raftkv.recipes.held.LONG_WAIT_S", 0.05)
@@ -342,10 +229,7 @@ async def test_stop_logs_a_long_wait_for_the_clean_up_of_a_callback(cluster, nam
 
 
 @pytest.mark.parametrize("cause", ["failure", "resignation"])
-async def test_the_key_stays_during_an_on_stopped_leading_that_outlasts_the_ttl(cluster, name, cause, monkeypatch):
-    """The end of a callback has no limit, and a resignation has that of the health check."""
-    monkeypatch.setattr("raftkv.recipes.held.MIN_STOP_TIMEOUT_S", 0)
-    check = None if cause == "failure" else HealthCheck(lambda: True, stop_timeout=60)
+async def test_the_key_stays_during_an_on_stopped_leading_that_outlasts_the_ttl(cluster, name, cause):
     terms, began, kept = [], asyncio.Event(), asyncio.Queue()
 
     def start(leadership):
@@ -361,7 +245,7 @@ async def test_the_key_stays_during_an_on_stopped_leading_that_outlasts_the_ttl(
 
     async with (
         Client(cluster.endpoints, timeout=30) as own,
-        own.elector(name, ttl=3, healthy=check, on_started_leading=start, on_stopped_leading=clean_up),
+        own.elector(name, ttl=3, on_started_leading=start, on_stopped_leading=clean_up),
     ):
         await began.wait()
         if cause == "resignation":

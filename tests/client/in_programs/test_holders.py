@@ -10,8 +10,7 @@ from queue import Queue
 import pytest
 
 from raftkv.client import Client
-from raftkv.errors import ArgumentError, LostError
-from raftkv.recipes._compat import pool_jobs
+from raftkv.errors import ArgumentError, LostError, NotHolderError
 from tests.client.programs import run
 
 
@@ -24,8 +23,15 @@ def test_a_thread_that_has_lost_or_timed_out_does_not_release_for_another(client
         with lock as held:
             assert not thread.submit(lock.release).result()
             assert isinstance(thread.submit(lock.acquire, timeout=0).exception(), TimeoutError)
-            assert not thread.submit(lock.release).result()
+            assert isinstance(thread.submit(lock.release).exception(), NotHolderError)
             assert held.verify()
+
+
+def test_a_thread_that_never_acquired_does_not_release_the_block_of_another(client, name):
+    with (lock := client.lock(name)) as held, ThreadPoolExecutor(1) as thread:
+        with pytest.raises(NotHolderError, match=r"held\.release\(\)"):
+            thread.submit(lock.release).result()
+        assert held.verify()
 
 
 def test_threads_may_release_for_each_other(client, name):
@@ -67,14 +73,6 @@ def test_a_right_release_works_whatever_the_threads_have_done_before(client, nam
         acquire_and_release()
         call("job", lose)
         acquire_and_release()
-
-
-def test_a_release_works_on_the_thread_where_another_job_has_just_timed_out(client, name):
-    lock = client.lock(name)
-    with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as other:
-        one.submit(lock.acquire).result()
-        assert isinstance(other.submit(lock.acquire, timeout=0).exception(), TimeoutError)
-        assert other.submit(lock.release).result()
 
 
 def test_an_exit_stack_that_another_thread_closes_releases_its_own_place(client, name):
@@ -158,7 +156,7 @@ def test_leases_last_during_the_clean_up_after_sys_exit(cluster, name):
     assert output == "True True\n"
 
 
-async def test_a_function_that_resigns_through_run_in_executor_continues_and_runs_once(cluster, name):
+async def test_a_function_that_resigns_through_run_in_executor_is_cancelled_after_the_grace_and_runs_once(cluster, name):
     loop, terms = asyncio.get_running_loop(), []
     async with Client(cluster.endpoints, timeout=30) as own:
 
@@ -166,56 +164,29 @@ async def test_a_function_that_resigns_through_run_in_executor_continues_and_run
         async def lead(leadership):
             terms.append(leadership)
             await loop.run_in_executor(None, lambda: asyncio.run_coroutine_threadsafe(leadership.resign(), loop).result())
-            return leadership.key
 
-        assert await lead() == f"{name}/{terms[0].lease:x}".encode()
+        with pytest.raises(LostError, match="released"):
+            await lead()
         assert len(terms) == 1
 
 
-async def test_a_blocking_leader_resigns_through_to_thread(client, name):
+async def test_a_blocking_leader_that_resigns_through_to_thread_keeps_the_key_for_its_block(client, name):
     with client.election(name).campaign() as held:
         await asyncio.to_thread(held.resign)
-        assert client.election(name).leader() is None
+        assert client.verify(held.token)
+    assert client.election(name).leader() is None
 
 
-@pytest.mark.parametrize("before", ["lost", "timed out"])
-async def test_a_late_release_through_to_thread_leaves_the_hold_of_another_task(client, name, before):
-    lock, holds, finish, loop = client.lock(name), asyncio.Queue(), asyncio.Event(), asyncio.get_running_loop()
-
-    def once_awaited(method, **options):
-        asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result()
-        return method(**options)
-
-    async def hold():
-        holds.put_nowait(await asyncio.to_thread(once_awaited, lock.acquire))
-        await finish.wait()
-        return await asyncio.to_thread(lock.release)
-
-    if before == "lost":
-        lost = await asyncio.to_thread(once_awaited, lock.acquire)
-        client.delete(lost.key)
-        assert lost.lost.wait(30)
-    other = loop.create_task(hold())
-    held = await holds.get()
-    if before == "timed out":
-        with pytest.raises(TimeoutError):
-            await asyncio.to_thread(once_awaited, lock.acquire, timeout=0)
-    assert not await asyncio.to_thread(once_awaited, lock.release)
-    assert held.verify()
-    finish.set()
-    assert await other
-
-
-async def test_a_release_through_to_thread_after_a_loss_leaves_the_hold_of_a_thread(client, name):
-    lock, loop = client.lock(name), asyncio.get_running_loop()
-    lost = await asyncio.to_thread(lambda: asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result() or lock.acquire())
+async def test_a_late_release_through_to_thread_leaves_the_hold_of_another_task(client, name):
+    lock = client.lock(name)
+    lost = await asyncio.to_thread(lock.acquire)
     client.delete(lost.key)
     assert lost.lost.wait(30)
-    with ThreadPoolExecutor(1) as thread:
-        held = thread.submit(lock.acquire).result()
-        assert not await asyncio.to_thread(lock.release)
-        assert held.verify()
-        held.release()
+    held = await asyncio.to_thread(lock.acquire)
+    with pytest.raises(NotHolderError):
+        await asyncio.to_thread(lock.release)
+    assert held.verify()
+    assert await asyncio.to_thread(lock.release)
 
 
 def test_close_leaves_the_key_of_a_thread_until_its_block_ends(cluster, client, name):
@@ -228,7 +199,7 @@ def test_close_leaves_the_key_of_a_thread_until_its_block_ends(cluster, client, 
 
 async def test_a_release_after_a_cancelled_acquire_in_a_thread_leaves_the_hold_of_another_task(client, name):
     lock, waits, loop = client.lock(name), asyncio.Event(), asyncio.get_running_loop()
-    held = await asyncio.to_thread(lambda: asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result() or lock.acquire())
+    held = await asyncio.to_thread(lock.acquire)
     lock.waiting_for = lambda _: loop.call_soon_threadsafe(waits.set)
 
     async def give_up():
@@ -239,51 +210,8 @@ async def test_a_release_after_a_cancelled_acquire_in_a_thread_leaves_the_hold_o
     other = loop.create_task(give_up())
     await asyncio.wait_for(waits.wait(), 30)
     other.cancel()
-    assert not await other
+    with pytest.raises(NotHolderError):
+        await other
     assert held.verify()
     lock.cancel()
-    assert await asyncio.to_thread(lock.release)
-
-
-class SlowSubmitter(ThreadPoolExecutor):
-    """Lets a job run before its task awaits it, as on a busy machine."""
-
-    def __init__(self):
-        super().__init__()
-        self.before_await = threading.Event()
-
-    def submit(self, *args):
-        job = super().submit(*args)
-        self.before_await.wait(0.05)
-        return job
-
-
-async def test_a_release_after_a_cancelled_acquire_that_began_before_its_await_leaves_another_hold(client, name, monkeypatch):
-    monkeypatch.setattr(pool_jobs, "AWAITED_WITHIN_MS", 30_000)
-    lock, waits, loop, pool = client.lock(name), asyncio.Event(), asyncio.get_running_loop(), SlowSubmitter()
-    loop.set_default_executor(pool)
-    lock.waiting_for = lambda _: loop.call_soon_threadsafe(waits.set)
-
-    async def give_up():
-        with suppress(asyncio.CancelledError):
-            await asyncio.to_thread(lock.acquire, timeout=30)
-        pool.before_await.set()
-        return await asyncio.to_thread(lock.release)
-
-    with ThreadPoolExecutor(1) as holder:
-        held = holder.submit(lock.__enter__).result()
-        other = loop.create_task(give_up())
-        await asyncio.wait_for(waits.wait(), 30)
-        other.cancel()
-        assert not await other
-        assert held.verify()
-        lock.cancel()
-        holder.submit(lock.__exit__, None, None, None).result()
-
-
-async def test_a_job_that_no_task_awaits_is_not_delayed_by_a_task_that_holds(client, name, monkeypatch):
-    monkeypatch.setattr(pool_jobs, "AWAITED_WITHIN_MS", 30_000)
-    places, loop, acquired = client.semaphore(name, 2), asyncio.get_running_loop(), asyncio.Event()
-    with places, ThreadPoolExecutor(1) as pool:
-        pool.submit(lambda: places.acquire().release() or loop.call_soon_threadsafe(acquired.set))
-        await asyncio.wait_for(acquired.wait(), 20)
+    held.release()

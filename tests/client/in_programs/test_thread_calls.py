@@ -1,0 +1,150 @@
+"""A hold keeps its key for a call of `asyncio.to_thread` whose task it has cancelled."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing, suppress
+
+import pytest
+
+from raftkv.client import Client
+from raftkv.errors import LostError
+from raftkv.recipes.key_names import HAND_OVER
+from tests.recipes.memory_cluster import spawn
+
+
+class Job:
+    """A blocking job that ends when the test allows that."""
+
+    def __init__(self):
+        self.began, self.may_end = threading.Event(), threading.Event()
+        self.error = None
+
+    def __call__(self):
+        self.began.set()
+        try:
+            raise OSError("keeps the frames of its thread alive")  # noqa: TRY301
+        except OSError as error:
+            self.error = error
+        self.may_end.wait(60)
+
+
+@pytest.fixture
+def job():
+    job = Job()
+    yield job
+    job.may_end.set()
+
+
+@pytest.fixture
+async def own(cluster):
+    async with Client(cluster.endpoints, timeout=30) as own:
+        yield own
+
+
+async def until(condition):
+    async with asyncio.timeout(30):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
+
+async def in_groups(job, depth=3):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(in_groups(job, depth - 1) if depth else asyncio.to_thread(job))
+
+
+async def in_generator(job):
+    async def results():
+        yield await asyncio.to_thread(job)
+
+    async with aclosing(results()) as each:
+        await anext(each)
+
+
+FORMS = {
+    "to_thread": asyncio.to_thread,
+    "wait_for": lambda job: asyncio.wait_for(asyncio.to_thread(job), 60),
+    "gather": lambda job: asyncio.gather(asyncio.to_thread(job), asyncio.sleep(60)),
+    "groups": in_groups,
+    "generator": in_generator,
+}
+
+
+class Leader:
+    """Awaits a job in its first term."""
+
+    def __init__(self, work):
+        self.terms, self.is_cancelled, self._work = [], False, work
+
+    async def __call__(self, leadership):
+        self.terms.append(leadership)
+        if len(self.terms) == 1:
+            try:
+                await self._work()
+            except asyncio.CancelledError:
+                self.is_cancelled = True
+                raise
+
+
+async def assert_key_stays_for(job, leader, client):
+    await until(lambda: leader.is_cancelled)
+    await asyncio.sleep(0.6)
+    assert client.verify(leader.terms[0].token)
+    job.may_end.set()
+    await until(lambda: not client.verify(leader.terms[0].token))
+
+
+@pytest.mark.parametrize("form", FORMS)
+async def test_a_hand_over_cancels_the_function_and_waits_for_its_thread(own, client, name, job, form):
+    leading = spawn(own.elect(name, leader := Leader(lambda: FORMS[form](job))))
+    await until(job.began.is_set)
+    await own.put(leader.terms[0].key + HAND_OVER, "")
+    await assert_key_stays_for(job, leader, client)
+    await leading
+    assert len(leader.terms) == 2
+
+
+@pytest.mark.parametrize("end", ["request", "resign", "stop", "close"])
+async def test_each_planned_end_of_an_elector_waits_for_the_thread(own, client, name, job, end):
+    async with own.elector(name, ttl=600, on_started_leading=(leader := Leader(lambda: asyncio.to_thread(job)))) as elector:
+        await until(job.began.is_set)
+        (term,) = leader.terms
+        ends = {
+            "request": lambda: own.put(term.key + HAND_OVER, ""),
+            "resign": term.resign,
+            "stop": elector.stop,
+            "close": own.close,
+        }
+        ending = spawn(ends[end]())
+        await assert_key_stays_for(job, leader, client)
+        await ending
+
+
+async def test_stop_timeout_ends_the_wait_for_the_thread_and_names_it(own, name, job, caplog):
+    async with own.elector(name, stop_timeout=0.1, on_started_leading=Leader(lambda: asyncio.to_thread(job))):
+        await until(job.began.is_set)
+    assert await own.election(name).leader() is None
+    assert "It has waited for a call of to_thread() in task" in caplog.text
+
+
+async def test_the_hold_ends_with_a_block_that_the_program_cancels(own, name, job):
+    with suppress(TimeoutError):
+        async with asyncio.timeout(None) as scope, own.lock(name):
+            loop = asyncio.get_running_loop()
+            await asyncio.to_thread(lambda: loop.call_soon_threadsafe(scope.reschedule, 0) and job())
+    assert not await own.lock(name).locked()
+
+
+@pytest.mark.parametrize("thread", ["of a background task", "not begun"])
+async def test_a_hand_over_does_not_wait_for_other_threads(own, name, job, thread):
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    with pytest.raises(LostError):  # noqa: PT012
+        async with own.lock(name) as held:
+            background = spawn(asyncio.to_thread(job))
+            await until(job.began.is_set)
+            await own.put(held.key + HAND_OVER, "")
+            await (asyncio.to_thread(pytest.fail) if thread == "not begun" else asyncio.sleep(60))
+    assert not await own.lock(name).locked()
+    assert not background.done()
+    job.may_end.set()
+    await background

@@ -1,0 +1,112 @@
+"""`lock.release()` on an object that several callers share ends no hold by accident."""
+
+import asyncio
+
+import pytest
+
+from raftkv.errors import NotHolderError
+from raftkv.recipes.lock import Lock
+from tests.recipes.memory_cluster import cancelled, client, settle, simulate, spawn
+
+
+async def hold(lock):
+    async with lock:
+        await settle(1000)
+
+
+async def time_out(lock):
+    with pytest.raises(TimeoutError):
+        await spawn(lock.acquire(timeout=1))
+
+
+async def assert_refused(lock):
+    with pytest.raises(NotHolderError, match=r"held\.release\(\)"):
+        await lock.release()
+    assert await lock.locked()
+
+
+@pytest.mark.parametrize("before", ["nothing", "released", "timed out"])
+def test_a_release_never_ends_the_block_of_another_task(before):
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            lock = Lock(sessions, "x")
+            if before == "released":
+                await (await lock.acquire()).release()
+            other = spawn(hold(lock))
+            await settle()
+            if before == "timed out":
+                await time_out(lock)
+            await assert_refused(lock)
+            await assert_refused(lock)
+            await cancelled(other)
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("doubt", ["failure", "waiter"])
+def test_a_release_for_another_task_is_refused_in_doubt_and_the_hold_releases_itself(doubt):
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            lock = Lock(sessions, "x")
+            held = await spawn(lock.acquire())
+            waiter = spawn(time_out(lock))
+            await settle(2 if doubt == "failure" else 0.5)
+            await assert_refused(lock)
+            await waiter
+            await held.release()
+            assert not await lock.locked()
+
+    simulate(scenario)
+
+
+def test_a_late_release_of_a_lost_hold_ends_only_that_one():
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            lock = Lock(sessions, "x")
+            cluster.delete((await lock.acquire()).key)
+            await settle()
+            held = await spawn(lock.acquire())
+            assert not await lock.release()
+            assert await held.verify()
+
+    simulate(scenario)
+
+
+def test_of_two_releases_for_a_lost_and_a_current_hold_of_helpers_only_the_second_ends_the_current_one():
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            lock = Lock(sessions, "x")
+            cluster.delete((await spawn(lock.acquire())).key)
+            await settle()
+            await spawn(lock.acquire())
+            await assert_refused(lock)
+            assert [await lock.release(), await lock.locked()] == [True, False]
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("before", ["nothing", "block", "timed out", "lost", "lost block"])
+def test_a_task_releases_what_its_helper_has_acquired_as_with_wait_for(before):
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            lock = Lock(sessions, "x")
+            if before == "block":
+                async with lock:
+                    pass
+            elif before == "timed out":
+                async with Lock(sessions, "x"):
+                    await time_out(lock)
+                    assert not await lock.release()
+            elif before == "lost":
+                cluster.delete((await spawn(lock.acquire())).key)
+                await settle()
+                assert not await lock.release()
+            elif before == "lost block":
+                holder = spawn(hold(lock))
+                await settle()
+                cluster.delete(*cluster.keys())
+                await asyncio.gather(holder, return_exceptions=True)
+            await spawn(lock.acquire())
+            assert [await lock.release(), await lock.locked()] == [True, False]
+
+    simulate(scenario)
