@@ -4,7 +4,7 @@ Calls use one endpoint at a time (`resolver`), and `endpoint_policy` decides whe
 and explains why that is safe.
 
 A member that is partitioned from the others still responds, but holds calls until it has a leader. So a call that needs a quorum carries
-`hasleader`, and is rejected instead. Only in an outage does it wait at a member.
+`hasleader`, and is rejected instead. Only in an outage does it wait at a member. Rejected calls share their retries (`leader_wait`).
 
 The metadata `raftkv-version` in a response shows that the server is raftkv. If there has been no response yet when a write is in
 doubt, the dispatcher makes a read first. All endpoints of a client belong to one cluster, so one response is enough.
@@ -30,6 +30,7 @@ from raftkv.client.transport.credentials import MAX_RENEWALS, TOKEN_ERRORS, Auth
 from raftkv.client.transport.endpoint import ServerAddress
 from raftkv.client.transport.endpoint_policy import MAX_PAUSE_S, EndpointPolicy, is_election, stays_after
 from raftkv.client.transport.http2 import Http2Channel
+from raftkv.client.transport.leader_wait import LeaderWait
 from raftkv.client.transport.lease_keepalive import KeepaliveStream
 from raftkv.client.transport.method import AUTHENTICATE, MEMBER_LIST, STATUS, UPDATE, Method, Repeat, Response, needs_quorum
 from raftkv.client.transport.nearest import measure_connects
@@ -153,6 +154,7 @@ class CallDispatcher:
         self._closed = False
         self._keepalives_closed = False
         self._policy = EndpointPolicy(rng)
+        self._leader_wait = LeaderWait(self.loop)
         self.loop_ends = False
         """Whether the event loop is about to close, so that the leases are being revoked."""
         self._loop_end: AsyncGenerator[None, None] | None = None
@@ -365,6 +367,8 @@ class CallDispatcher:
 
     def served(self, endpoint: ServerAddress, *, by_quorum: bool) -> None:
         """Called when an endpoint has responded to a call. Starts a probe if one is due."""
+        if by_quorum:
+            self._leader_wait.repeat_all()
         if endpoint == self._endpoints.current:
             self._policy.served(endpoint, self.loop.time(), by_quorum=by_quorum)
             self._probe_if_due()
@@ -398,6 +402,7 @@ class CallDispatcher:
     async def disconnect(self) -> None:
         """As `close`, but does not notify watches and leases, which cannot react at the end of the event loop."""
         self._closed = True
+        self._leader_wait.repeat_all()
         if self._loop_end is not None:
             await self._loop_end.aclose()
         await self.background.stop()
@@ -471,8 +476,10 @@ class CallDispatcher:
                     await asyncio.sleep(backoff(call.renewals, self.rng))
                 return
         if isinstance(failure, NoLeaderError) and call.seeks_leader and not call.waits_at_member:
-            may_stay = call.path != AUTHENTICATE.path  # a cross-check would wait for this call's token
-            if not await self._wait_for_election(channel.endpoint, failure, call.deadline, call.leaderless, may_stay=may_stay):
+            for_token = call.path == AUTHENTICATE.path
+            if not await self._wait_for_election(
+                channel.endpoint, failure, call.deadline, call.leaderless, for_token=for_token
+            ):
                 call.failures.add(failure, in_doubt=False)
             return
         decision = retry_decision(failure, call.repeat)
@@ -558,19 +565,23 @@ class CallDispatcher:
         deadline: float,
         leaderless: list[ServerAddress],
         *,
-        may_stay: bool = True,
+        for_token: bool = False,
     ) -> bool:
-        """Pauses; or leaves the endpoint, adds it to `leaderless`, and returns False. Neither is a failure of the connection."""
+        """Pauses; or leaves the endpoint, adds it to `leaderless`, and returns False. Neither is a failure of the connection.
+
+        `for_token`: the call authenticates. It waits neither for a cross-check nor for other calls, because those need its token.
+        """
         pause_s = self._policy.election_pause_s(failure, now=self.loop.time(), deadline=deadline)
-        if may_stay and pause_s is not None:
+        if not for_token and pause_s is not None:
             if self._policy.begin_cross_check(self.loop.time()):
                 for other in (each for each in self._endpoints.all if each != endpoint):
                     self.background.start(self._cross_check(endpoint, other), f"check the quorum of {other}")
-            await asyncio.sleep(pause_s)
+            await self._leader_wait.pause(pause_s, deadline)
             return True
         self._leave(endpoint)
         if endpoint in leaderless:
-            await asyncio.sleep(self.rng.uniform(MAX_PAUSE_S / 2, MAX_PAUSE_S))
+            pause_s = self.rng.uniform(MAX_PAUSE_S / 2, MAX_PAUSE_S)
+            await (asyncio.sleep(pause_s) if for_token else self._leader_wait.pause(pause_s, deadline))
         else:
             leaderless.append(endpoint)
         return False
