@@ -129,6 +129,7 @@ class DirectClient(Client):
         seeks_leader = dispatcher.seeks_leader(method, request, metadata)
         if seeks_leader:
             attempt.metadata += NEEDS_LEADER
+            dispatcher.needs_voter = True
         outcome = self._attempt(connection, attempt, dispatcher, FailedAttempts(method.repeat, seconds), began + seconds)
         if isinstance(outcome, bytes):
             if began >= self._report_at:

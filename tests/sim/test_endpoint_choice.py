@@ -1,13 +1,16 @@
 """Which member the real client uses through elections, partitions and restarts, under virtual time."""
 
 import asyncio
+from contextlib import aclosing
 from dataclasses import replace
+from math import inf
 from random import Random
 
 import pytest
 
 from raftkv.client import Client
-from raftkv.errors import WriteTimeoutError
+from raftkv.client.transport.http2 import Http2Channel
+from raftkv.errors import ClientClosedError, DeadlineExceededError, WriteTimeoutError
 from raftkv_chaos.faults import PacketFaults
 from raftkv_chaos.sim.checks import majority_clients
 from raftkv_chaos.sim.checks.majority_clients import FirstEndpoint
@@ -227,6 +230,147 @@ def test_near_and_idle_clients_send_no_probes(far, calls):
         assert asyncio.get_running_loop().connects == connects
 
     simulate(scenario, far=far)
+
+
+async def beside_a_learner(cluster, endpoints="n1,n4,n2"):
+    """Adds the learner 4, and returns a client that begins at member 1."""
+    await cluster._add(learner=True)
+    await asyncio.sleep(5)
+    return Client(endpoints, rng=FirstEndpoint(0), transport="builtin")
+
+
+async def serializable_members(client, seconds):
+    members = []
+    for _ in range(seconds):
+        await asyncio.sleep(1)
+        members.append((await client.range("key", serializable=True)).header.member_id)
+    return members
+
+
+def test_a_serializable_reader_moves_to_a_near_learner_and_can_still_use_the_quorum():
+    async def scenario(cluster, _):
+        async with await beside_a_learner(cluster) as client:
+            assert (await serializable_members(client, 3))[-1] == 4
+            async with aclosing(client.range_stream("key")) as parts:
+                assert [part async for part in parts]
+            assert (await serializable_members(client, 60))[-1] == 4
+            assert await member_of(client) != 4
+
+    simulate(scenario, far={1, 2, 3})
+
+
+def test_a_serializable_reader_avoids_a_partitioned_learner():
+    async def scenario(cluster, _):
+        async with await beside_a_learner(cluster) as client:
+            cluster.network.cut(links_of(4))
+            await asyncio.sleep(5)
+            assert set(await serializable_members(client, 40)) == {1}
+
+    simulate(scenario, far={1, 2, 3})
+
+
+def test_a_serializable_reader_prefers_a_near_voter_to_a_near_learner():
+    async def scenario(cluster, _):
+        await beside_a_learner(cluster)
+        for seed in range(6):
+            async with Client("n1,n4,n2", rng=FirstEndpoint(seed), transport="builtin") as client:
+                assert (await serializable_members(client, 3))[-1] == 2
+
+    simulate(scenario, far={1, 3})
+
+
+def test_a_writer_beside_a_learner_keeps_its_connection():
+    async def scenario(cluster, _):
+        async with await beside_a_learner(cluster) as client:
+            changes = []
+            client.on_connection_change(changes.append)
+            assert set(await members_during(client, 100, calls=50)) == {1}
+            assert [each.endpoint for each in changes] == ["n1:2379"]
+
+    simulate(scenario, far={1, 2, 3})
+
+
+def test_a_client_leaves_a_partitioned_member_for_a_voter_and_not_for_a_learner():
+    async def scenario(cluster, _):
+        async with await beside_a_learner(cluster) as client:
+            await partition_member_1(cluster)
+            assert await asyncio.wait_for(member_of(client), 0.7) == 2
+
+    simulate(scenario)
+
+
+@pytest.fixture
+def requests(monkeypatch):
+    """The paths of all unary requests."""
+    paths, unary = [], Http2Channel.unary
+
+    def counted(channel, call):
+        paths.append(call.path)
+        return unary(channel, call)
+
+    monkeypatch.setattr(Http2Channel, "unary", counted)
+    return paths
+
+
+async def lose_the_leader(cluster, client):
+    await member_of(client)
+    cluster.network.cut([*links_of(1), *links_of(2)])
+    while any(machine.raft.leader for machine in cluster.running()):  # noqa: ASYNC110 (virtual time passes)
+        await asyncio.sleep(0.01)
+
+
+@pytest.mark.parametrize(("outage_s", "timeout"), [(6, 10), (6, 30), (6, inf), (20, 60)])
+def test_waiting_calls_share_their_polls_and_all_continue_with_the_new_leader(requests, outage_s, timeout):
+    async def scenario(cluster, client):
+        await lose_the_leader(cluster, client)
+        requests.clear()
+        reads = asyncio.gather(*[client.get("key", timeout=timeout) for _ in range(1000)])
+        await asyncio.sleep(outage_s)
+        cluster.network.heal()
+        while not any(machine.raft.leader for machine in cluster.running()):  # noqa: ASYNC110 (virtual time passes)
+            await asyncio.sleep(0.001)
+        elected_at = cluster.now()
+        await reads
+        assert len(requests) <= 3500
+        assert cluster.now() - elected_at < 0.3
+
+    simulate(scenario)
+
+
+def test_waiting_calls_continue_when_the_others_are_cancelled_or_time_out():
+    async def scenario(cluster, client):
+        await lose_the_leader(cluster, client)
+        reads = [asyncio.get_running_loop().create_task(client.get("key", timeout=timeout)) for timeout in (1, 20, 30, inf)]
+        await asyncio.sleep(2)
+        reads[1].cancel()
+        cluster.network.heal()
+        await asyncio.wait_for(asyncio.gather(*reads[2:]), 4)
+        assert isinstance(reads[0].exception(), DeadlineExceededError)
+
+    simulate(scenario)
+
+
+def test_a_call_with_a_short_timeout_finds_the_new_leader_beside_patient_calls():
+    async def scenario(cluster, client):
+        await lose_the_leader(cluster, client)
+        patient = asyncio.gather(*[client.get("key", timeout=inf) for _ in range(100)])
+        await asyncio.sleep(0.5)
+        cluster.network.restore([(2, 3), (3, 2)])
+        await client.get("key", timeout=2.4)
+        await asyncio.wait_for(patient, 0.3)
+
+    simulate(scenario)
+
+
+def test_closing_the_client_ends_all_waiting_calls():
+    async def scenario(cluster, client):
+        await lose_the_leader(cluster, client)
+        reads = asyncio.gather(*[client.get("key", timeout=inf) for _ in range(100)], return_exceptions=True)
+        await asyncio.sleep(1)
+        await client.close()
+        assert {type(each) for each in await asyncio.wait_for(reads, 0.3)} == {ClientClosedError}
+
+    simulate(scenario)
 
 
 def test_the_simulator_finds_a_client_that_leaves_in_an_election(monkeypatch):

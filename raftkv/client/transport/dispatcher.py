@@ -55,6 +55,7 @@ from raftkv.errors import (
     ConnectError,
     ConnectionBrokenError,
     InheritedError,
+    LearnerError,
     NoLeaderError,
     RaftKVError,
     RequestError,
@@ -155,6 +156,8 @@ class CallDispatcher:
         self._keepalives_closed = False
         self._policy = EndpointPolicy(rng)
         self._leader_wait = LeaderWait(self.loop)
+        self.needs_voter = False
+        """Whether a call has needed a quorum since a probe last found a learner. Any thread may set it."""
         self.loop_ends = False
         """Whether the event loop is about to close, so that the leases are being revoked."""
         self._loop_end: AsyncGenerator[None, None] | None = None
@@ -238,6 +241,7 @@ class CallDispatcher:
         failures = FailedAttempts(method.repeat, timeout if first is None else first.timeout)
         call = _PendingCall(method.path, method.repeat, request.SerializeToString(), metadata, deadline, channel, failures)
         call.seeks_leader = endpoint is None and self.seeks_leader(method, request, metadata)
+        self.needs_voter |= call.seeks_leader
         try:
             async with asyncio.timeout_at(None if isinf(deadline) else deadline):
                 if first is not None:
@@ -313,6 +317,7 @@ class CallDispatcher:
         await self._endpoints.wait_resolved()
         endpoints = len(self._endpoints.all)
         seeks_leader = endpoints > 1 and needs_quorum(path, request, metadata)
+        self.needs_voter |= seeks_leader
         leaderless: list[ServerAddress] = []
         visits = 0
         while True:
@@ -329,6 +334,11 @@ class CallDispatcher:
                 self.served(endpoint, by_quorum=seeks_leader)
                 return stream, body
             failure = error_of(stream.result)
+            if isinstance(failure, LearnerError) and visits < endpoints - 1:
+                stream.cancel()
+                self._leave(endpoint)
+                visits += 1
+                continue
             if not requires_leader or not isinstance(failure, NoLeaderError):
                 return stream, body
             stream.cancel()
@@ -613,18 +623,32 @@ class CallDispatcher:
         connect_s = await measure_connects(far, others)
         if far != self._endpoints.current:
             return
+        learner = None
         for nearer in self._policy.choose_nearer(far, self._endpoints.all, connect_s, self.loop.time()):
-            confirmed = await self._has_quorum(nearer)
+            outcome = await self._read_through_quorum(nearer)
             if far != self._endpoints.current:
                 return
-            if confirmed:
-                self._policy.returned(nearer, self.loop.time())
-                self._endpoints.prefer(nearer, over=far)
-                self._responded(nearer)
+            if isinstance(outcome, CallResult):
+                self._move(far, nearer)
                 return
-            self._policy.unconfirmed(nearer, self.loop.time())
+            if isinstance(outcome, LearnerError):  # a learner without a leader reports that instead
+                learner = nearer
+            else:
+                self._policy.unconfirmed(nearer, self.loop.time())
+        if learner is not None:
+            if not self.needs_voter:
+                self._move(far, learner)
+            self.needs_voter = False
+
+    def _move(self, far: ServerAddress, nearer: ServerAddress) -> None:
+        self._policy.returned(nearer, self.loop.time())
+        self._endpoints.prefer(nearer, over=far)
+        self._responded(nearer)
 
     async def _has_quorum(self, endpoint: ServerAddress) -> bool:
+        return isinstance(await self._read_through_quorum(endpoint), CallResult)
+
+    async def _read_through_quorum(self, endpoint: ServerAddress) -> CallResult | Exception:
         """Makes a linearizable read that every user may make. A partitioned leader fails it, unlike a Status call."""
         body = rpc.MemberListRequest(linearizable=True).SerializeToString()
         deadline = self.loop.time() + CONFIRMATION_S
@@ -636,9 +660,9 @@ class CallDispatcher:
                 outcome = await self._attempt(call, channel)
                 if isinstance(outcome, RaftKVError) and self.renew_token(outcome):  # a member forgets tokens when it restarts
                     outcome = await self._attempt(call, channel)
-                return isinstance(outcome, CallResult)
-        except (TimeoutError, RaftKVError):
-            return False
+                return outcome
+        except (TimeoutError, RaftKVError) as failure:
+            return failure
 
     def _close_former_addresses(self) -> None:
         """Closes the channels of addresses that their name no longer has, except the newest, which may still carry streams."""

@@ -11,6 +11,7 @@
     rejects a call as overloaded                                stays for OVERLOADED_ATTEMPTS
     fails in another way, or is silent                          leaves
     is far                                                      probes, and moves to a much nearer member that a quorum confirms
+    ... and no call needs a quorum                              otherwise moves to a much nearer learner that has a leader
 
 In an election no healthy member has a leader, while a partitioned leader still claims to lead. So a client that left at once would end
 at the one member that cannot serve it, or at a far one that has not yet heard of the election.
