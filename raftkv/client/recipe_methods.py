@@ -128,7 +128,7 @@ class RecipeMethods(ClientPart):
 
     def read_write_lock(self, name: str | bytes, *, ttl: float = DEFAULT_TTL_S) -> "ReadWriteLock":
         """A lock for many readers or one writer, in the order of their requests. Its `read()` and `write()` are used like a
-        `lock`.
+        `lock`. While a lock or election uses the name, they raise NameConflictError, and the reverse.
         """
         return ReadWriteLock(self._sessions, name, ttl=ttl)
 

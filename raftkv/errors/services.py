@@ -408,6 +408,16 @@ class NotHolderError(RecipeError):
         self.name = name
 
 
+class NameConflictError(RecipeError):
+    """A lock or election and a read-write lock use one name. They would not exclude each other, so the later one is rejected."""
+
+    def __init__(self, name: str, kind: str, other_kind: str) -> None:
+        super().__init__(
+            f"{name} is in use as {other_kind}, which {kind} does not exclude: use one kind for this name in all programs"
+        )
+        self.name = name
+
+
 class NotAcquiredError(RecipeError):
     """Another client holds the lock, and the caller does not wait (`blocking=False`)."""
 

@@ -20,6 +20,7 @@ from raftkv.recipes.contenders import Contender
 from raftkv.recipes.health import Health
 from raftkv.recipes.held import Held, describe
 from raftkv.recipes.log import ClientLogger
+from raftkv.recipes.name_conflicts import OtherKind
 from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.session import LeaseOptions, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
@@ -68,14 +69,15 @@ async def take_turn(
     Raises:
         NotAcquiredError: Another client is before it, and `blocking` is false.
         LostError: The session or the key was lost.
+        NameConflictError: An older client uses the name for another kind of lock.
     """
-    calls = session.calls
-    entering = session.start(
-        retry_until_known(lambda: enter(calls, ahead, key, session.lease, value, front=FRONT), within=session.limit)
-    )
+    other_kind = OtherKind(name, key)
+    ahead = ahead.checked_by(other_kind.reject)
+    attempt = partial(enter, session.calls, ahead, key, session.lease, value, front=FRONT, also_read=other_kind.first_read)
+    entering = session.start(retry_until_known(attempt, within=session.limit))
     try:
         try:
-            place = await _wait_for_turn(session, name, entering, ahead, blocking=blocking, waiting_for=waiting_for)
+            place = await _wait_for_turn(session, name, entering, ahead, other_kind, blocking=blocking, waiting_for=waiting_for)
         except RequestError as error:
             if not outlasts_refusals or isinstance(error, SessionExpiredError):
                 raise
@@ -96,6 +98,7 @@ async def _wait_for_turn(
     name: str,
     entering: "asyncio.Task[EnterResult]",
     ahead: Waiters,
+    other_kind: OtherKind,
     *,
     blocking: bool,
     waiting_for: WaitingFor | None,
@@ -103,6 +106,7 @@ async def _wait_for_turn(
     clock = asyncio.get_running_loop().time
     began = clock()
     entry = await session.wait(name, entering)
+    await other_kind.check(session.calls, entry)
     late = clock() - began >= CONFIRM_AFTER_S  # a retry gets the response to the first attempt, even if the key is gone by now
     if entry.before is None and not late:
         return entry.place

@@ -6,7 +6,7 @@ A lock is only a set of keys (raftkv.recipes.waiters), so there is no list of lo
     NAME/694d81-01                    with a leading zero, an election without a value, as 0.3 writes it
     NAME/694d81-seat                  a party
     NAME/in/694d81                    with the value AT_BARRIER, a double barrier
-    NAME/read/694d81  NAME/write/...  a read-write lock
+    NAME/read/694d81  NAME/write/...  a read-write lock; its number has a leading zero (raftkv.recipes.name_conflicts)
     NAME/held/694d81  NAME/line/...   a semaphore; only NAME/line/: a queue, because a semaphore with waiting clients has holders
 
 Locks of etcd's clients have the same names. The items of a queue have no lease, but names of a fixed form (raftkv.recipes.queue).

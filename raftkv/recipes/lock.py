@@ -4,6 +4,7 @@ from raftkv.recipes import arguments, key_names
 from raftkv.recipes.acquisition import Acquirable, take_turn
 from raftkv.recipes.arguments import DEFAULT_TTL_S
 from raftkv.recipes.held import Held, describe
+from raftkv.recipes.name_conflicts import READERS, WRITERS, marked
 from raftkv.recipes.session import Session
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.waiters import Waiters, WaitingFor
@@ -16,11 +17,11 @@ class Lock(Acquirable[Held]):
     `Client.lock` describes the arguments.
     """
 
-    _FOLDER = b""
-    """Where its keys are, below the name."""
+    def _new_key(self, session: Session) -> bytes:
+        return session.key(self._prefix)
 
     async def _acquire(self, session: Session, *, blocking: bool, waiting_for: WaitingFor) -> Held:
-        key = session.key(self._prefix + self._FOLDER)
+        key = self._new_key(session)
         place = await take_turn(session, self.name, key, self._ahead, blocking=blocking, waiting_for=waiting_for)
         return Held(self.name, session, place)
 
@@ -32,6 +33,11 @@ class _ReaderOrWriter(Lock):
     """Common to `ReadLock` and `WriteLock`."""
 
     _KIND = key_names.READ_WRITE
+    _FOLDER: bytes
+    """Where its keys are, below the name."""
+
+    def _new_key(self, session: Session) -> bytes:
+        return marked(session.key(self._prefix + self._FOLDER))
 
     @property
     def _identity(self) -> object:
@@ -45,7 +51,7 @@ class _ReaderOrWriter(Lock):
 class ReadLock(_ReaderOrWriter):
     """Held together with other readers."""
 
-    _FOLDER = b"read/"
+    _FOLDER = READERS
 
     @property
     def _ahead(self) -> Waiters:
@@ -55,7 +61,7 @@ class ReadLock(_ReaderOrWriter):
 class WriteLock(_ReaderOrWriter):
     """Held alone."""
 
-    _FOLDER = b"write/"
+    _FOLDER = WRITERS
 
     @property
     def _ahead(self) -> Waiters:

@@ -39,6 +39,8 @@ CONFIRM_AFTER_S = 0.5
 
 WaitingFor = Callable[[bytes], object]
 """Called with the key of the client that this one waits for, and again when that changes."""
+CheckOlder = Callable[[Iterable[kv.KeyValue]], None]
+"""Raises an error to end the wait."""
 
 _NUMBER = re.compile(rb"(-[0-9a-f]+)?")
 
@@ -56,12 +58,17 @@ class Waiters:
     distinguish them. So a request first reads one key, and for more only if that one does not belong to a waiting client.
     """
 
-    __slots__ = ("_end", "_first", "_prefixes")
+    __slots__ = ("_end", "_first", "_prefixes", "check")
 
-    def __init__(self, *prefixes: bytes) -> None:
+    def __init__(self, *prefixes: bytes, check: CheckOlder | None = None) -> None:
+        self.check = check
         self._prefixes = prefixes
         self._first = min(prefixes)
         self._end = prefix_end(max(prefixes))
+
+    def checked_by(self, check: CheckOlder) -> "Waiters":
+        """The same selection, with a function that sees all older keys that a waiting client reads."""
+        return Waiters(*self._prefixes, check=check)
 
     def has(self, key_value: kv.KeyValue) -> bool:
         """Whether a key belongs to a waiting client: `<prefix><lease>`, or `<prefix><lease>-<number>` if a lease has several."""
@@ -119,12 +126,22 @@ class EnterResult(NamedTuple):
     """The oldest key, if it is another one. It may belong to a waiting client or not."""
     front: Sequence[kv.KeyValue] = ()
     """The oldest keys, in order."""
+    also_read: rpc.RangeResponse | None = None
 
 
-async def enter(store: UnaryKV, waiters: Waiters, key: bytes, lease: int, value: bytes = b"", *, front: int = 1) -> EnterResult:
-    """Puts the key, or returns its position if it exists, and reads the `front` oldest keys. Idempotent."""
-    head = get(waiters.oldest(front))
-    request = txn([created_at(key, 0)], [put(key, value, lease), head], [get(one(key)), head])
+async def enter(
+    store: UnaryKV,
+    waiters: Waiters,
+    key: bytes,
+    lease: int,
+    value: bytes = b"",
+    *,
+    front: int = 1,
+    also_read: rpc.RangeRequest | None = None,
+) -> EnterResult:
+    """Puts the key, or returns its position if it exists, and reads the `front` oldest keys and `also_read`. Idempotent."""
+    reads = [get(each) for each in (waiters.oldest(front), also_read) if each is not None]
+    request = txn([created_at(key, 0)], [put(key, value, lease), *reads], [get(one(key)), *reads])
     response = await store.txn(request)
     oldest = found(response, 1)
     if response.succeeded:
@@ -134,7 +151,8 @@ async def enter(store: UnaryKV, waiters: Waiters, key: bytes, lease: int, value:
         assert known is not None, "the comparison has found a key"
         place, before = Position(key, known.create_revision), known.value
     is_first = oldest is None or oldest.create_revision == place.revision
-    return EnterResult(place, response.header, before, None if is_first else oldest, response.responses[1].response_range.kvs)
+    head, *others = (each.response_range for each in response.responses[1:])
+    return EnterResult(place, response.header, before, None if is_first else oldest, head.kvs, *others)
 
 
 async def must_wait(store: UnaryKV, waiters: Waiters, entry: EnterResult, *, late: bool = False) -> bool:
@@ -203,6 +221,8 @@ async def _look_ahead(store: UnaryKV, waiters: Waiters, place: Position) -> tupl
         if own is None or own.create_revision != place.revision:
             raise SessionExpiredError
         ahead = response.responses[1].response_range
+        if waiters.check is not None:
+            waiters.check(ahead.kvs)
         before = next(filter(waiters.has, ahead.kvs), None)
         if before is not None or not ahead.more:
             return response.header, before

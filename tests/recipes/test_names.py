@@ -1,12 +1,13 @@
-"""Recipes ignore all other keys that users store under their names."""
+"""Recipes ignore all other keys that users store under their names, but a lock and a read-write lock cannot share one."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
+from itertools import product
 
 import pytest
 
-from raftkv.errors import NotAcquiredError
+from raftkv.errors import NameConflictError, NotAcquiredError
 from raftkv.pb import rpc
 from raftkv.recipes.barrier import DoubleBarrier
 from raftkv.recipes.election import Election
@@ -16,7 +17,7 @@ from raftkv.recipes.queue import Queue
 from raftkv.recipes.requests import put
 from raftkv.recipes.semaphore import Semaphore
 from raftkv.recipes.sessions import Sessions
-from tests.recipes.memory_cluster import MemoryCluster, client, settle, simulate
+from tests.recipes.memory_cluster import MemoryCluster, client, kv_of, settle, simulate
 
 PREFIXES = ("job/", "job/read/", "job/write/", "job/line/", "job/held/", "job/in/", "job/items/", "job/claims/")
 
@@ -173,5 +174,132 @@ def test_waiting_for_is_called_with_the_key_of_the_holder() -> None:
                 assert notified == [held.key]
                 notified.clear()
                 await held.release()
+
+    simulate(scenario)
+
+
+# --- a lock and a read-write lock with one name
+
+EXCLUSIVE = {
+    "lock": lambda sessions, name="job": Lock(sessions, name),
+    "election": lambda sessions, name="job": Election(sessions, name).campaign("me"),
+}
+SHARED = {
+    "reader": lambda sessions, name="job": ReadWriteLock(sessions, name).read(),
+    "writer": lambda sessions, name="job": ReadWriteLock(sessions, name).write(),
+}
+KINDS = EXCLUSIVE | SHARED
+CONFLICTS = [*product(EXCLUSIVE, SHARED), *product(SHARED, EXCLUSIVE)]
+
+
+def fill_directory(cluster: MemoryCluster, directory: bytes) -> None:
+    for number in range(2000):
+        cluster.txn(rpc.TxnRequest(success=[put(b"%s%d" % (directory, number), b"data")]))
+
+
+@pytest.mark.parametrize("blocking", [True, False])
+@pytest.mark.parametrize("has_data", [False, True])
+@pytest.mark.parametrize(("first", "later"), CONFLICTS)
+def test_the_later_kind_is_rejected_until_the_name_is_free(first: str, later: str, *, has_data: bool, blocking: bool) -> None:
+    async def scenario(cluster: MemoryCluster) -> None:
+        if has_data:
+            fill(cluster)
+            fill_directory(cluster, b"job/1/")
+        async with client(cluster) as one, client(cluster) as other:
+            async with KINDS[first](one) as held:
+                keys = cluster.keys()
+                with pytest.raises(NameConflictError, match="read-write lock") as raised:
+                    await KINDS[later](other).acquire(blocking)
+                assert "lock or election" in str(raised.value)
+                assert cluster.keys() == keys
+                held.check()
+            await KINDS[later](other).acquire(blocking)
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("has_data", [False, True])
+def test_of_two_kinds_that_arrive_together_only_the_later_fails(seed: int, *, has_data: bool) -> None:
+    async def scenario(cluster: MemoryCluster) -> None:
+        if has_data:
+            fill(cluster)
+        revision = cluster.store.revision
+        async with client(cluster) as one, client(cluster) as other:
+            both = KINDS["lock"](one).acquire(), KINDS["writer"](other).acquire()
+            outcomes = await asyncio.gather(*both, return_exceptions=True)
+            (held,) = [each for each in outcomes if not isinstance(each, NameConflictError)]
+            assert held.token == revision + 1
+
+    simulate(scenario, seed=seed)
+
+
+@pytest.mark.parametrize(("first", "later"), CONFLICTS)
+def test_a_conflict_is_found_by_the_request_that_adds_the_key(first: str, later: str) -> None:
+    async def scenario(cluster: MemoryCluster) -> None:
+        async with client(cluster) as one, client(cluster) as other:
+            await KINDS[first](one).acquire()
+            assert kv_of(one).calls == 1
+            with pytest.raises(NameConflictError):
+                await KINDS[later](other).acquire()
+            assert kv_of(other).calls == 2, "the second request deletes the key"
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize(("directory", "requests"), [(b"job/shards/", 1), (b"job/0", 1), (b"job/chunks/", 2)])
+def test_a_read_write_lock_does_not_read_through_a_directory_of_data(directory: bytes, requests: int) -> None:
+    async def scenario(cluster: MemoryCluster) -> None:
+        fill_directory(cluster, directory)
+        async with client(cluster) as sessions:
+            await KINDS["reader"](sessions).acquire()
+            assert kv_of(sessions).calls == requests
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize(("first", "later"), CONFLICTS)
+def test_a_conflict_is_found_after_a_lost_response(first: str, later: str) -> None:
+    async def scenario(cluster: MemoryCluster) -> None:
+        async with client(cluster) as one, client(cluster) as other, KINDS[first](one):
+            kv_of(other).lose_answers = 1
+            with pytest.raises(NameConflictError):
+                await KINDS[later](other).acquire()
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("below", ["job/write", "job/read", "job/7"])
+@pytest.mark.parametrize("kind", ["lock", "writer"])
+@pytest.mark.parametrize("order", [1, -1])
+def test_one_kind_may_have_a_name_below_its_own(kind: str, below: str, order: int) -> None:
+    async def scenario(cluster: MemoryCluster) -> None:
+        async with client(cluster) as sessions:
+            for name in ("job", below)[::order]:
+                await KINDS[kind](sessions, name).acquire(blocking=False)
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("order", [1, -1])
+def test_semaphores_and_parties_may_share_the_name(kind: str, order: int) -> None:
+    async def scenario(cluster: MemoryCluster) -> None:
+        async with client(cluster) as sessions:
+            for recipe in (KINDS[kind](sessions), Semaphore(sessions, "job", 1), Party(sessions, "job").join("me"))[::order]:
+                await recipe.acquire(blocking=False)
+
+    simulate(scenario)
+
+
+def test_a_reader_is_rejected_by_a_lock_of_etcds_clients_and_waits_for_an_unmarked_writer() -> None:
+    async def scenario(cluster: MemoryCluster) -> None:
+        lease = cluster.grant(10_000)
+        async with client(cluster) as sessions:
+            for key, error in ((b"job/%x" % lease, NameConflictError), (b"job/write/%x" % lease, NotAcquiredError)):
+                cluster.txn(rpc.TxnRequest(success=[put(key, b"", lease)]))
+                with pytest.raises(error):
+                    await KINDS["reader"](sessions).acquire(blocking=False)
+                cluster.delete(key)
 
     simulate(scenario)
