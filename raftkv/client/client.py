@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 
 from raftkv.client import threads
 from raftkv.client.admin_methods import AuthMethods, ClusterMethods, QuotaMethods
-from raftkv.client.environment import complete
+from raftkv.client.environment import AMBIGUOUS_DEFAULT, complete, is_default_ambiguous
 from raftkv.client.exit_handlers import HELD_LEASES, REVOKE_TIMEOUT_S
 from raftkv.client.forked import keep_in_child, load
 from raftkv.client.key_methods import KeyMethods, UpdateMethods
@@ -86,7 +86,8 @@ class Client(
         open_channel: Opens the transport to an endpoint; None: HTTP/2 over TCP. For simulations and tests.
 
     Raises:
-        ConfigError: An endpoint, file, number or id is invalid.
+        ConfigError: An endpoint, file, number or id is invalid; or the client would use the default address, and
+            ETCDCTL_ENDPOINTS names only others.
     """
 
     def __init__(
@@ -108,6 +109,10 @@ class Client(
         transport: Transport | None = None,
         open_channel: Callable[[ServerAddress], Channel] | None = None,
     ) -> None:
+        self._is_ambiguous = endpoints is None and is_default_ambiguous()
+        # In an adopted launch, `job()` has endpoints of its own, so only other uses fail.
+        if self._is_ambiguous and load("raftkv.client.jobs.worker").ADOPTED_MEMBER not in os.environ:
+            raise ConfigError(AMBIGUOUS_DEFAULT)
         access = complete(endpoints, user, password, tls)
         self._user = access.user
         self._password = access.password
@@ -180,8 +185,9 @@ class Client(
         if self._spans is not None or self._open_channel != self._open_http2_channel:
             raise ArgumentError("a client with a tracer or open_channel cannot be copied or pickled: make another Client there")
         dial, limits = self._dial_options, self._dial_options.connection
+        endpoints = [("https://" if endpoint.tls else "http://") + str(endpoint) for endpoint in self._endpoints]
         return {
-            "endpoints": [("https://" if endpoint.tls else "http://") + str(endpoint) for endpoint in self._endpoints],
+            "endpoints": None if self._is_ambiguous else endpoints,
             "timeout": self._timeout,
             "dial_timeout": dial.timeout,
             "user": self._user or "",
@@ -342,6 +348,8 @@ class Client(
 
     def _new_dispatcher(self, client_id: bytes | None, *, wait_for_ready: bool) -> CallDispatcher:
         """Creates a dispatcher on the running event loop. `client_id`: None: random."""
+        if self._is_ambiguous:
+            raise ConfigError(AMBIGUOUS_DEFAULT)
         self._dial_options.check_process()
         return CallDispatcher(
             self._endpoints,

@@ -14,12 +14,17 @@ from typing import NamedTuple
 
 from raftkv.client.key_methods import KeyMethods
 from raftkv.client.transport.credentials import TLSConfig
-from raftkv.client.transport.endpoint import split_endpoints
-from raftkv.errors import DeadlineExceededError, PermissionDeniedError, RaftKVError
+from raftkv.client.transport.endpoint import DEFAULT_PORT, parse_endpoint, split_endpoints
+from raftkv.errors import ConfigError, DeadlineExceededError, PermissionDeniedError, RaftKVError
 from raftkv.log_line import log_line
 from raftkv.setting_text import clean_text
 
 DEFAULT_ENDPOINTS = "127.0.0.1:2379"
+AMBIGUOUS_DEFAULT = (
+    f"ETCDCTL_ENDPOINTS names another cluster than the client's default, {DEFAULT_ENDPOINTS}: "
+    "set RAFTKV_ENDPOINTS to the cluster that this program should use"
+)
+_DEFAULT_HOSTS = frozenset({"127.0.0.1", "localhost", "::1", "0.0.0.0"})  # noqa: S104 (a destination, which means this host)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +94,20 @@ def access_from(environment: Mapping[str, str] = os.environ) -> Access:
     """
     _, user, password, tls = complete(environment=environment)
     return Access(_text(environment, "ENDPOINTS") or DEFAULT_ENDPOINTS, user, password, tls)
+
+
+def is_default_ambiguous(environment: Mapping[str, str] = os.environ) -> bool:
+    """Whether a client without endpoints would use the default address, while the command line uses only others."""
+    of_etcdctl = split_endpoints(clean_text(environment.get("ETCDCTL_ENDPOINTS", "")))
+    return bool(of_etcdctl) and not _text(environment, "ENDPOINTS") and not any(map(_is_default, of_etcdctl))
+
+
+def _is_default(text: str) -> bool:
+    try:
+        endpoint = parse_endpoint(text, tls=False)
+    except ConfigError:  # etcdctl has further forms, such as unix://
+        return False
+    return endpoint.host in _DEFAULT_HOSTS and endpoint.port == DEFAULT_PORT
 
 
 def _text(environment: Mapping[str, str], name: str) -> str:
