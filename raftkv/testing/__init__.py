@@ -3,7 +3,7 @@
     cluster.py      Cluster: temporary nodes, and the faults that an application has to survive
     link.py         Link: a path from clients to the cluster that a test can cut
     fixtures.py     the plugin for pytest
-    stray_calls.py  the calls that miss the cluster of a test
+    stray_calls.py  rejects calls that would miss the cluster of a test
     servers.py      the server processes of a cluster, raftkv's or etcd's; built on raftkv.embed and ports.py
 
 pytest imports this package at every start, so its names are loaded on first use.

@@ -10,8 +10,9 @@ from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, ClassVar
+from weakref import WeakSet
 
-from raftkv.client import BlockingClient, TLSConfig
+from raftkv.client import BlockingClient, Client, TLSConfig
 from raftkv.client.environment import Access
 from raftkv.embed.process import SERVE, IsolatedProcess, Process, as_flags
 from raftkv.errors import ArgumentError, LeaseNotFoundError, NotAllowedError
@@ -19,6 +20,8 @@ from raftkv.recipes.arguments import LeaseId, whole
 from raftkv.testing.link import Link
 from raftkv.testing.servers import READY_TIMEOUT_S, Node, Servers
 
+CLUSTER_CLIENTS: WeakSet[Client] = WeakSet()
+"""The clients that any `Cluster` has created, which every test may use (`stray_calls`)."""
 _DELETE_AT_END_OF_INPUT = 'read _; sleep 1; rm -rf -- "$0"'
 """For a process that is killed before `stop`: its pipe closes, and the kernel ends the nodes during the pause."""
 
@@ -104,7 +107,9 @@ class Cluster(Servers[Node]):
         if "user" not in options:
             options["user"] = self._access.user
             options.setdefault("password", self._access.password)
-        return BlockingClient(endpoints, **options)
+        client = BlockingClient(endpoints, **options)
+        CLUSTER_CLIENTS.add(client._inner)  # noqa: SLF001 (it makes the calls)
+        return client
 
     def _node(self, number: int, directory: Path) -> Node:
         node = super()._node(number, directory)

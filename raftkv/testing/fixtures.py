@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 
 _SETTING = "raftkv_session_cluster"
 _SESSION_CLUSTER = pytest.StashKey["raftkv.testing.Cluster"]()
-_STRAY_CALLS = "raftkv_stray_calls"
-"""A property of a test's report, which also reaches the summary from a worker of xdist."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -69,26 +67,14 @@ def _export(cluster: "raftkv.testing.Cluster", patch: pytest.MonkeyPatch) -> Non
         patch.setenv(name, value)
 
 
-def pytest_terminal_summary(terminalreporter: "pytest.TerminalReporter") -> None:
-    """Lists the calls that have missed the cluster of their test."""
-    reports = [each for group in terminalreporter.stats.values() for each in group if isinstance(each, pytest.TestReport)]
-    lines = [f"{each.nodeid}: {value}" for each in reports for name, value in each.user_properties if name == _STRAY_CALLS]
-    if lines:
-        terminalreporter.section("raftkv: calls to another cluster than raftkv_cluster", yellow=True)
-        terminalreporter.line("\n".join(lines))
-        terminalreporter.line(
-            f"Their client was created before the test. Create it without endpoints, set `{_SETTING} = true` in pytest's "
-            "configuration, and give these tests no marker `raftkv`."
-        )
-
-
 @pytest.fixture
 def raftkv_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> "Iterator[raftkv.testing.Cluster]":
     """A new raftkv cluster, also named by RAFTKV_ENDPOINTS. `@pytest.mark.raftkv(nodes=3)` sets its size.
 
-    With the setting `raftkv_session_cluster`, a test without that marker gets the cluster of the session.
+    With the setting `raftkv_session_cluster`, a test without that marker gets the cluster of the session. A client of
+    another cluster that was created before the test raises ConfigError instead of sending a request.
     """
-    from raftkv.testing.stray_calls import StrayCalls  # noqa: PLC0415 (loads the client)
+    from raftkv.testing.stray_calls import reject_stray_calls  # noqa: PLC0415 (loads the client)
 
     marker = request.node.get_closest_marker("raftkv", pytest.mark.raftkv.mark)
     with ExitStack() as stack:
@@ -99,10 +85,9 @@ def raftkv_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPat
             stack.callback(cluster._clients_and_links.close)  # noqa: SLF001 (of this package)
             stack.callback(cluster.heal)
         _export(cluster, monkeypatch)
-        stray_calls = StrayCalls(cluster.endpoints, monkeypatch)
+        reject_stray_calls(cluster.endpoints, monkeypatch)
         failures = request.session.testsfailed
         yield cluster
-        request.node.user_properties += [(_STRAY_CALLS, line) for line in stray_calls.lines()]
         if request.session.testsfailed > failures:
             sys.stdout.write(cluster.logs())
 

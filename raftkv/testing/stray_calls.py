@@ -1,4 +1,4 @@
-"""Detects calls that miss the cluster of a test, because their client was created before it, for example at import."""
+"""Rejects calls that would miss the cluster of a test, because their client was created before it, for example at import."""
 
 from collections.abc import Collection
 from functools import wraps
@@ -9,42 +9,38 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.client.blocking import DirectClient
-from raftkv.client.transport.method import Method
+from raftkv.errors import ConfigError
+from raftkv.testing.cluster import CLUSTER_CLIENTS
+
+_SENDING_METHODS = ((Client, ("call", "_responses", "watch", "lease_keep_alive")), (DirectClient, ("call",)))
+"""Every request of a program begins in one of these. Open watches and the renewal of held leases do not, so they continue."""
 
 
-class StrayCalls:
-    """Records unary calls until `patch` is undone. A client that the test creates has its endpoints on purpose, as for a link."""
+def reject_stray_calls(endpoints: Collection[str], patch: pytest.MonkeyPatch) -> None:
+    """Lasts until `patch` is undone. A client that the test or a `Cluster` creates has its endpoints on purpose, as for a link."""
+    new_clients: WeakSet[Client] = WeakSet()
+    initialize = Client.__init__
 
-    def __init__(self, endpoints: Collection[str], patch: pytest.MonkeyPatch) -> None:
-        self._endpoints = set(endpoints)
-        self._new_clients: WeakSet[Client] = WeakSet()
-        self._methods: dict[str, set[str]] = {}
-        self._follow_creations(patch)
-        self._follow_calls(Client, patch)
-        self._follow_calls(DirectClient, patch)
+    @wraps(initialize)
+    def create(client: Client, *args: Any, **kwargs: Any) -> None:
+        initialize(client, *args, **kwargs)
+        new_clients.add(client)
 
-    def lines(self) -> list[str]:
-        """One for each other cluster, such as `DeleteRange, Put to 10.0.0.1:2379`."""
-        return [f"{', '.join(sorted(methods))} to {endpoints}" for endpoints, methods in self._methods.copy().items()]
-
-    def _follow_creations(self, patch: pytest.MonkeyPatch) -> None:
-        original = Client.__init__
-
-        @wraps(original)
-        def create(client: Client, *args: Any, **kwargs: Any) -> None:
-            original(client, *args, **kwargs)
-            self._new_clients.add(client)
-
-        patch.setattr(Client, "__init__", create)
-
-    def _follow_calls(self, kind: type[Client], patch: pytest.MonkeyPatch) -> None:
-        original = kind.call
-
-        @wraps(original)
-        async def call(caller: Client, method: Method[Any], *args: Any, **kwargs: Any) -> Any:
+    def guarded(method: Any) -> Any:
+        @wraps(method)
+        def send(caller: Client, *args: Any, **kwargs: Any) -> Any:
             client = caller._client if isinstance(caller, DirectClient) else caller  # noqa: SLF001 (it has no endpoints of its own)
-            if client not in self._new_clients and self._endpoints.isdisjoint(client.endpoints):
-                self._methods.setdefault(",".join(client.endpoints), set()).add(method.path.rpartition("/")[2])
-            return await original(caller, method, *args, **kwargs)
+            if client not in new_clients and client not in CLUSTER_CLIENTS and set(endpoints).isdisjoint(client.endpoints):
+                raise ConfigError(
+                    f"this client was created before the test, and would call {','.join(client.endpoints)} instead of "
+                    "raftkv_cluster: create it in the test; or create it without endpoints, set `raftkv_session_cluster = true` in "
+                    "pytest's configuration, and give the test no marker `raftkv`"
+                )
+            return method(caller, *args, **kwargs)
 
-        patch.setattr(kind, "call", call)
+        return send
+
+    patch.setattr(Client, "__init__", create)
+    for kind, names in _SENDING_METHODS:
+        for name in names:
+            patch.setattr(kind, name, guarded(getattr(kind, name)))

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from raftkv.client import TLSConfig
+from raftkv.client import BlockingClient, TLSConfig
 from raftkv.errors import UserEmptyError
 from raftkv.testing import Cluster
 from tests.harness.certificates import Authority
@@ -62,6 +62,8 @@ from application import client
 
 def test_clean_up(raftkv_cluster):
     client.delete("precious")
+
+def test_own_clients(raftkv_cluster):
     raftkv_cluster.client(raftkv_cluster.link()).lock("x", ttl=600).acquire()
     raftkv_cluster.client().put("of the test", "")
 """
@@ -76,7 +78,7 @@ def test_next(raftkv_client):
 
 
 @pytest.mark.parametrize("has_setting", [False, True])
-def test_client_from_an_import_uses_the_cluster_of_the_session_or_is_reported(raftkv_node, tmp_path, has_setting):
+def test_client_from_an_import_uses_the_cluster_of_the_session_or_raises(raftkv_node, tmp_path, has_setting):
     project = tmp_path / "project"
     project.mkdir()
     (project / "application.py").write_text(APPLICATION)
@@ -86,10 +88,60 @@ def test_client_from_an_import_uses_the_cluster_of_the_session_or_is_reported(ra
     (of_shell,) = raftkv_node.endpoints
     environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "RAFTKV_ENDPOINTS": of_shell}
     command = [sys.executable, "-m", "pytest", "-p", "raftkv.testing.fixtures", "-p", "framework", "-W", "error"]
-    done = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False, timeout=100)
+    with BlockingClient(of_shell, timeout=60) as real:
+        real.put("precious", "")
+        done = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False, timeout=100)
+        assert real.delete("precious").deleted == 1
+    assert ("4 passed" if has_setting else "1 failed, 1 passed") in done.stdout, done.stdout + done.stderr
+    assert (f"would call {of_shell} instead of raftkv_cluster" in done.stdout) != has_setting
+
+
+STRAY_CALLS = """
+import asyncio, time
+import pytest
+from raftkv.client import BlockingClient, Client
+from raftkv.errors import ConfigError
+from raftkv.testing import Cluster
+
+client, async_client = BlockingClient(timeout=60), Client(timeout=60)
+held = client.lock("early", ttl=3).acquire()
+revision = client.put("key", "").header.revision
+
+@pytest.fixture(scope="module")
+def of_second_cluster():
+    with Cluster() as cluster:
+        yield cluster.client(timeout=60)
+
+def test_stray_calls(of_second_cluster, raftkv_cluster):
+    for call in (
+        lambda: client.put("key", ""),
+        lambda: client.lock("x", ttl=3).acquire(),
+        lambda: client.lock("x", ttl=600).acquire(),
+        lambda: client.queue("x").put("item"),
+        lambda: client.lease(60).__enter__(),
+        lambda: client.lease_keep_alive(held.lease),
+        lambda: client.watch("key").__enter__(),
+        lambda: list(client.range_stream("key")),
+        lambda: asyncio.run(async_client.delete("key")),
+    ):
+        with pytest.raises(ConfigError, match="raftkv_session_cluster"):
+            call()
+    of_second_cluster.put("key", "")
+    time.sleep(3.5)  # longer than the lease
+
+def test_without_the_fixture():
+    assert held.verify()
+    assert client.range("key").header.revision == revision
+"""
+
+
+def test_no_kind_of_call_reaches_another_cluster_and_an_earlier_hold_lasts(tmp_path):
+    (tmp_path / "test_app.py").write_text(STRAY_CALLS)
+    command = [sys.executable, "-m", "pytest", "-p", "raftkv.testing.fixtures"]
+    with Cluster() as real:
+        environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"} | real.environment()
+        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False, timeout=100)
     assert done.returncode == 0, done.stdout + done.stderr
-    reported = [line for line in done.stdout.splitlines() if " to 127.0.0.1" in line]
-    assert reported == ([] if has_setting else [f"test_app.py::test_clean_up: DeleteRange to {of_shell}"])
 
 
 PATCHES = "import gevent.monkey; gevent.monkey.patch_all()"
@@ -107,7 +159,7 @@ from raftkv.client import BlockingClient
 
 held = BlockingClient(timeout=30).lock("early holder").acquire()
 
-def pytest_runtest_call():
+def pytest_runtest_logfinish():
     assert held.verify()
 """
 
