@@ -114,7 +114,9 @@ MUTANTS = (
         "txn([created_at(place.key, place.revision)], [put(place.key, value, lease)])",
         "txn([], [put(place.key, value, lease)])",
     ),
-    _one("E8", "the key of a lock has no lease", LINE, "enter", "[put(key, value, lease), head]", "[put(key, value), head]"),
+    _one(
+        "E8", "the key of a lock has no lease", LINE, "enter", "[put(key, value, lease), *reads]", "[put(key, value), *reads]"
+    ),
     _one(
         "E9",
         "the key of a waiter that gave up remains",
