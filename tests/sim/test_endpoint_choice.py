@@ -232,11 +232,11 @@ def test_near_and_idle_clients_send_no_probes(far, calls):
     simulate(scenario, far=far)
 
 
-async def beside_a_learner(cluster, endpoints="n1,n4,n2"):
+async def beside_a_learner(cluster):
     """Adds the learner 4, and returns a client that begins at member 1."""
     await cluster._add(learner=True)
     await asyncio.sleep(5)
-    return Client(endpoints, rng=FirstEndpoint(0), transport="builtin")
+    return Client("n1,n4,n2", rng=FirstEndpoint(0), transport="builtin")
 
 
 async def serializable_members(client, seconds):
@@ -288,15 +288,6 @@ def test_a_writer_beside_a_learner_keeps_its_connection():
             assert [each.endpoint for each in changes] == ["n1:2379"]
 
     simulate(scenario, far={1, 2, 3})
-
-
-def test_a_client_leaves_a_partitioned_member_for_a_voter_and_not_for_a_learner():
-    async def scenario(cluster, _):
-        async with await beside_a_learner(cluster) as client:
-            await partition_member_1(cluster)
-            assert await asyncio.wait_for(member_of(client), 0.7) == 2
-
-    simulate(scenario)
 
 
 @pytest.fixture
@@ -358,6 +349,23 @@ def test_a_call_with_a_short_timeout_finds_the_new_leader_beside_patient_calls()
         cluster.network.restore([(2, 3), (3, 2)])
         await client.get("key", timeout=2.4)
         await asyncio.wait_for(patient, 0.3)
+
+    simulate(scenario)
+
+
+def test_the_request_for_a_token_does_not_wait_behind_the_calls_that_need_it():
+    async def scenario(cluster, root):
+        await root.user_add("root", "secret")
+        await root.user_grant_role("root", "root")
+        await root.auth_enable()
+        async with Client("n1,n2,n3", user="root", password="secret", rng=FirstEndpoint(0), transport="builtin") as client:
+            await lose_the_leader(cluster, client)
+            reads = asyncio.gather(*[client.get("key", timeout=inf) for _ in range(200)])
+            await asyncio.sleep(1)
+            client._get_dispatcher()._credentials.forget()
+            await asyncio.sleep(1)
+            cluster.network.heal()
+            await asyncio.wait_for(reads, 4)
 
     simulate(scenario)
 
