@@ -148,7 +148,6 @@ nav:
       - Queue, service discovery and cache semantics: reference/recipe-rules.md
       - CLI behaviour and exit codes: reference/cli-rules.md
       - HTTP JSON API and health endpoints: reference/gateway.md
-      - Lock hand-over without working(): reference/undeclared-work.md
       - Commands: reference/cli.md
       - Python API: reference/python.md
       - gRPC services: reference/services.md

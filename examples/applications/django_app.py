@@ -38,7 +38,7 @@ client = BlockingClient()
 config = client.live_config("example/config/", {"page_size": 20}, keep_last_good=True)
 config.open()
 # disconnect_grace replaces a killed leader in 0.5 s, but also one whose connection broke: so the writes above are fenced.
-elector = client.elector("example/scheduler", ttl=5, disconnect_grace=0.5, stop_timeout=60, on_started_leading=schedule)
+elector = client.elector("example/scheduler", ttl=5, disconnect_grace=0.5, on_started_leading=schedule)
 
 
 def index(_: HttpRequest) -> JsonResponse:

@@ -247,6 +247,7 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
             TimeoutError: It was not acquired within `timeout`.
             NotAcquiredError: Another client or thread holds it, and `blocking` is false.
             HeldAlreadyError: This thread already holds it.
+            NameConflictError: The name is in use for another kind of lock.
             ConnectError, DeadlineExceededError: The cluster did not respond within the client's timeout.
             LostError: The lease ended during the wait.
             ClientClosedError: The client was closed during the wait.

@@ -222,6 +222,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             TimeoutError: It was not acquired within `timeout`.
             NotAcquiredError: Another client holds it, and `blocking` is false.
             HeldAlreadyError: The owner already holds it.
+            NameConflictError: The name is in use for another kind of lock.
             ConnectError, DeadlineExceededError: The cluster did not respond within the client's timeout.
             LostError: The lease ended during the wait.
             ClientClosedError: The client was closed during the wait.

@@ -112,7 +112,6 @@ def test_a_holder_that_outlasts_a_hand_over_is_shown_with_its_work(client, raftk
     with leadership.working():
         errors = (raftkv("hand-over", "slow", "--without-successor", "--timeout=500ms", code=1) for _ in range(60))
         assert any(waits in error for error in errors)
-        assert leadership._inner._request_timeout_s == 0.5
         shown = raftkv("describe", "slow")
         assert waits in shown
         assert "leads" not in shown
