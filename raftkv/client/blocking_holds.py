@@ -17,7 +17,6 @@ from raftkv.client import threads
 from raftkv.client.blocking_methods import BlockingTwin, Inner, blocking, closing, direct, on_loop
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.client.loop_thread import ThreadedCallback, Undo, close_on_loop, run_on_loop, start_on_loop
-from raftkv.errors import LostError
 from raftkv.recipes.acquisition import Acquirable
 from raftkv.recipes.caller import ANY_THREAD, current_owner
 from raftkv.recipes.held import Held, Token
@@ -46,7 +45,7 @@ def abandon(held: Held, block: Block | None = None) -> None:
         if not held._over.done():
             await held._release_after_work()
 
-    if block is not None and block in held._work:
+    if block is not None:
         held._work.remove(block)
     held._queue_release()
     start_on_loop(release)
@@ -157,21 +156,18 @@ class BlockingHeld(BlockingRecipe[Held]):
         work = self._inner._work
         if block is not None:
             self._blocks.discard(block)
-            if block in work:
-                work.remove(block)
+            work.remove(block)
         if not any(each.main and each.thread != ANY_THREAD for each in work):
             abandon(self._inner)
 
     def _begin_block(self, block: Block) -> None:
         """Raises LostError if the hold has ended. Otherwise a release by another thread waits for `_end_block`."""
         self._inner._work.add(block)
-        if self.ended.is_set():
-            try:
-                self.check()
-            except LostError:
-                self._inner._work.remove(block)
-                self.release()
-                raise
+        if not self.remaining:
+            error = self._inner._end_error()
+            self._inner._work.remove(block)
+            self.release()
+            raise error
 
     def _end_block(self, block: Block, kind: type[BaseException] | None, release: Callable[[], Awaitable[object]]) -> None:
         """Ends the block, and the hold by `release`. It waits only once, so that no wait follows an interruption.

@@ -6,7 +6,7 @@ Each term is a hold (`raftkv.recipes.held`). Its main block lasts from `on_start
 import asyncio
 import threading
 from collections.abc import Callable
-from contextlib import AbstractContextManager, ExitStack, suppress
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from inspect import isawaitable
 from math import inf
@@ -60,21 +60,30 @@ class _Working(Generic[Term]):
 
     def __init__(self, current: Callable[[], Term | None]) -> None:
         self._current: Callable[[], Term | None] = current
-        self._blocks = ExitStack()
+        self._open: list[tuple[str, AbstractContextManager[None]]] = []
+        """Not an ExitStack, whose reference cycles would keep an interrupted block open until a garbage collection."""
 
     def __enter__(self) -> Term | None:
         term = self._current()
         if term is None:
             return None
-        self._blocks.push(lambda _kind, error, _trace: is_loss(error, term.name))
+        block = term.working()
         try:
-            self._blocks.enter_context(term.working())
+            block.__enter__()
         except LostError:
             return None
+        self._open.append((term.name, block))
         return term
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool:
-        return bool(self._blocks.__exit__(kind, error, trace))
+        if not self._open:
+            return False
+        name, block = self._open.pop()
+        try:
+            block.__exit__(kind, error, trace)
+        except LostError:
+            return True
+        return is_loss(error, name)
 
 
 class Elector:

@@ -192,20 +192,26 @@ class Held:
                 also to a hand-over or bad health after `stop_timeout`.
         """
         self._work.declared = True
-        block = self._work.enter(running_task(), threading.get_ident(), main=False)
+        block = Block(running_task(), threading.get_ident(), main=False)
         try:
-            if self.ended.is_set():  # after entering, because the event loop sets `ended` and then reads the blocks
-                raise self._end_error()
-            yield
-            if not self.inherited and (self._key_lost or self._is_lost_by_clock() or (block.overdue and self.lost.announced)):
-                raise self._end_error()
-        except asyncio.CancelledError:
-            if block.uncancel():
-                raise self._end_error() from None
-            raise
+            try:
+                self._work.add(block)
+                if not self.remaining:  # after entering, because the event loop ends the hold and then reads the blocks
+                    raise self._end_error()
+                yield
+                if not self.inherited and (
+                    self._key_lost or self._is_lost_by_clock() or (block.overdue and self.lost.announced)
+                ):
+                    raise self._end_error()
+            except asyncio.CancelledError:
+                if block.uncancel():
+                    raise self._end_error() from None
+                raise
+            finally:
+                block.uncancel()
+                self._work.remove(block)
         finally:
-            block.uncancel()
-            self._work.remove(block)
+            self._work.remove(block)  # a signal handler may have interrupted the first call
 
     def _end_error(self) -> LostError:
         """As `check` raises it after the end, for any thread."""

@@ -163,10 +163,11 @@ class Work:
         _ENCLOSING.set((*(each for each in _ENCLOSING.get() if each() is not None), ref(block)))
 
     def remove(self, block: Block) -> None:
-        """Called at the end of a block."""
-        self._blocks.remove(block)
-        self._unwatch(block.task)
-        self.changed()
+        """Called at the end of a block. Idempotent, so a thread can repeat it after an interruption."""
+        if block in self._blocks:
+            self._blocks.remove(block)
+            self._unwatch(block.task)
+            self.changed()
 
     def changed(self) -> None:
         """Called when a block may have ended."""
