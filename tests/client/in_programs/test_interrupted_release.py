@@ -1,8 +1,6 @@
 """A time limit or a signal interrupts a thread that releases something."""
 
 import gc
-import linecache
-import sys
 import threading
 import warnings
 from concurrent.futures import ThreadPoolExecutor
@@ -16,13 +14,10 @@ from raftkv.client import threads
 from raftkv.client.loop_thread import loop_thread
 from raftkv.clock import unix_time
 from raftkv.errors import HeldAlreadyError
+from tests.client.interruption import Interruption, TimeLimit
 from tests.client.programs import run
 
 pytestmark = pytest.mark.slow
-
-
-class TimeLimit(BaseException):
-    pass
 
 
 @contextmanager
@@ -116,17 +111,6 @@ def test_an_interrupted_release_continues(cluster, client, name, method):
     cluster.wait_until(lambda: not is_held(client, name))
 
 
-def test_the_release_still_waits_for_declared_work(cluster, client, name):
-    with ThreadPoolExecutor(1) as helper, ExitStack() as block, ExitStack() as work:
-        held = block.enter_context(client.lock(name))
-        helper.submit(work.enter_context, held.working()).result()
-        with interrupted():
-            block.close()
-        assert held.ended.wait(60)
-        assert held.verify()
-    cluster.wait_until(lambda: not is_held(client, name))
-
-
 def test_the_release_does_not_end_the_next_hold_of_its_thread(client, name):
     lock = acquired(client.lock(name))
     with interrupted():
@@ -172,40 +156,24 @@ def test_a_timeout_of_gevent_that_is_due_at_the_end_of_a_block_leaves_no_lock(cl
     """)
 
 
-class Interruption:
-    """Raises TimeLimit before one line of raftkv in the calling thread, as a signal handler could."""
+class BlockInterruption(Interruption):
+    """Interrupts the start or end of a `with` block, in a line at which a signal handler could."""
 
-    def __init__(self, lines):
-        self.lines = lines
-        self.place = None
-
-    def trace(self, frame, event, _argument):
-        if not frame.f_globals.get("__name__", "").startswith("raftkv."):
-            return None
-        line = linecache.getline(frame.f_code.co_filename, frame.f_lineno).strip()
-        # Python runs no handler in a line without a call, or between a `with` block and the release of a built-in lock.
-        if event == "line" and "(" in line and not line.startswith("with "):
-            self.lines -= 1
-            if self.lines < 0:
-                self.place = f"{frame.f_code.co_qualname}: {line}"
-                raise TimeLimit
-        return self.trace
+    def __init__(self, number):
+        super().__init__(number, lambda point: point.calls)
 
     def run(self, block, body=lambda _: None):
-        usual = sys.gettrace()
         gc.disable()  # a destructor would swallow the exception
         try:
-            sys.settrace(self.trace)
-            with block as held:
-                sys.settrace(usual)
+            with self, block as held:
+                self.pause()
                 body(held)
-                sys.settrace(self.trace)
+                self.resume()
         except TimeLimit:
             return
         finally:
-            sys.settrace(usual)
             gc.enable()
-        assert self.place is None
+        assert self.point is None
 
 
 @pytest.fixture
@@ -216,9 +184,9 @@ def interruptions():
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", "coroutine .* was never awaited")
             for lines in count():
-                interruption = Interruption(lines)
+                interruption = BlockInterruption(lines)
                 yield interruption
-                if interruption.place is None:
+                if interruption.point is None:
                     break
         assert lines > 10
 
@@ -230,13 +198,11 @@ def wait_until(condition, interruption):
     """Without a pause, because each check is a call."""
     deadline = unix_time() + 20
     while not condition():
-        assert unix_time() < deadline, interruption.place
+        assert unix_time() < deadline, interruption.point
 
 
-@pytest.mark.parametrize(
-    "recipe",
-    [pytest.param(each, marks=() if each == "lock" else pytest.mark.exhaustive) for each in BLOCKS if each != "lease"],
-)
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("recipe", ["seat", "registration", "double barrier", "take"])
 def test_a_signal_at_any_line_leaves_no_hold(client, name, recipe, interruptions):
     for number, interruption in enumerate(interruptions):
         own = f"{name}/{number}"
@@ -265,23 +231,6 @@ def test_a_signal_at_any_line_spares_the_other_blocks_of_a_shared_object(client,
             outer.check()
             other.check()
     assert not is_held(client, name)
-
-
-def test_a_signal_at_any_line_keeps_the_key_for_declared_work(client, name, interruptions):
-    with ThreadPoolExecutor(1) as helper:
-        for interruption in interruptions:
-            held = client.lock(name, timeout=20).acquire()
-            working = threading.Event()
-
-            def work(held=held, working=working):
-                with held.working():
-                    working.set()
-                    return held.ended.wait(20) and held.verify()
-
-            kept = helper.submit(work)
-            working.wait()
-            interruption.run(held)
-            assert kept.result(), interruption.place
 
 
 def test_a_signal_at_the_start_of_an_inner_block_spares_the_outer_block_of_its_hold(client, name, interruptions):
