@@ -96,9 +96,9 @@ class LoopThread:
         context = copy_context()
         context.run(CALLING_THREAD.set, ANY_THREAD if threads.in_hub() else threading.get_ident())
         try:
-            on_queued()
-            self._loop.call_soon_threadsafe(start, context=context)
             try:
+                on_queued()
+                self._loop.call_soon_threadsafe(start, context=context)
                 done.wait()
             finally:
                 if HELD_LEASES.signals_due:  # only the main thread can, not the loop's
