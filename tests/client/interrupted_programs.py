@@ -66,7 +66,8 @@ class Program:
 
     def rival_gets_turn(self):
         """Whether it gets a new turn. An earlier one may be ahead of a key that the program has left behind."""
-        self.loop.join_threads()
+        if not self.loop.join_threads(5 * JOB_S):
+            return False
         if self._turn is not None:
             self.loop.wait_until(self._turn.done, 3 * TURN_S)
         self.start_rival()

@@ -81,9 +81,9 @@ class LockstepLoop(VirtualLoop):
         self._threads.append(thread)
         thread.start()
 
-    def join_threads(self):
-        if not self.wait_until(lambda: not self._threads):
-            raise Hang
+    def join_threads(self, timeout_s):
+        """Returns whether all have ended."""
+        return self.wait_until(lambda: not self._threads, timeout_s)
 
     def call_soon_threadsafe(self, callback, *args, context=None):
         self.call_soon(callback, *args, context=context)
