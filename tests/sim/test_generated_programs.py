@@ -11,11 +11,14 @@ import pytest
 from click.testing import CliRunner
 
 import raftkv.client
+from raftkv.client.pollers import Pollers
 from raftkv.client.recipe_methods import RecipeMethods, WaitingKV
-from raftkv.recipes._compat import Callers, Pollers
+from raftkv.errors import NotHolderError
+from raftkv.recipes.acquisition import Acquirable
 from raftkv.recipes.delivery import Delivery
+from raftkv.recipes.held import Held
 from raftkv.recipes.tree_cache import TreeCache
-from raftkv.recipes.work import Work
+from raftkv.recipes.work import Block, Work
 from raftkv.testing import Cluster
 from raftkv_chaos.sim.programs.command import explore, programs
 from raftkv_chaos.sim.programs.drawing import MODELS, draw_program
@@ -37,6 +40,11 @@ def program_of(recipe, *scripts, **options):
 
 def step(action, body=None, **options):
     return Step(hash(action), action, options, body)
+
+
+def found_in(program):
+    violation = simulate(program).violation
+    return violation and violation.found_by
 
 
 def public_methods():
@@ -110,18 +118,108 @@ def test_what_the_contract_has_no_cause_for_is_found(monkeypatch, found_by, name
     assert simulate(program).violation.found_by == found_by
 
 
-def test_a_grace_for_a_program_of_0_3_after_a_hand_over_is_found(monkeypatch):
-    leader = [step("lead", (step("work", seconds=1), step("work", seconds=1)), form="run", clean_up=0)]
-    program = program_of("election", leader, [step("work", seconds=0.3), step("request_hand_over")])
-    assert simulate(program).violation is None
-    monkeypatch.setattr("raftkv.recipes.held.Held._is_explicit", True)
-    assert simulate(program).violation.found_by == "work after loss"
+def plant_default_limit(monkeypatch, seconds=10):
+    def stop(held, timeout_s=None, original=Held._stop, **options):
+        original(held, min(seconds, held._stop_timeout_s) if timeout_s is None else timeout_s, **options)
+
+    monkeypatch.setattr(Held, "_stop", stop)
 
 
-def test_no_program_declares_work_of_a_term_whose_loop_only_polls():
-    poller = [step("poll_elector", piece=0.5, callback=False, check="")]
-    helper = [step("work", seconds=0.2), step("working", whose="any", seconds=1, clean_up=0, releases=True)]
-    assert simulate(program_of("election", poller, poller, helper)).violation is None
+def plant_excused_working_block(monkeypatch):
+    def excuse_caller(block):
+        block.excused |= block.is_caller
+
+    monkeypatch.setattr(Block, "excuse_caller", excuse_caller)
+
+
+def plant_ignored_readers(monkeypatch):
+    monkeypatch.setattr(Pollers, "at_work", lambda _: [])
+
+
+def plant_unguarded_release(monkeypatch):
+    def to_release(lock, owner):
+        return max(
+            lock._owners, key=lambda held: (lock._owners[held] == owner, not held.ended.is_set(), held.token), default=None
+        )
+
+    monkeypatch.setattr(Acquirable, "_to_release", to_release)
+
+
+def later(seconds, *steps):
+    return [step("work", seconds=seconds), *steps]
+
+
+def in_block(*steps, clean_up=0):
+    return [step("with_object", steps, clean_up=clean_up)]
+
+
+@pytest.mark.parametrize(
+    "release", [step("release_held", whose="other", method="release"), step("request_hand_over")], ids=["release", "request"]
+)
+def test_a_default_limit_for_slow_work_is_found(monkeypatch, release):
+    program = program_of("lock", in_block(step("work", seconds=5), clean_up=13.5), later(0.3, release))
+    assert found_in(program) is None
+    plant_default_limit(monkeypatch)
+    assert found_in(program) == "early release"
+
+
+def test_a_default_limit_for_the_block_of_a_thread_is_found(monkeypatch):
+    release = later(0.5, step("release_held", whose="other", method="release"))
+    program = program_of("lock", in_block(step("work", seconds=2)), release)
+    plant_default_limit(monkeypatch, 0.1)
+    with Cluster() as cluster:
+        assert run_on_threads(program, cluster.endpoints).violation.found_by == "early release"
+
+
+def test_a_default_limit_for_a_healthy_leader_with_a_check_is_found(monkeypatch):
+    leader = [step("poll_elector", piece=13.5, callback=False, check="quick")]
+    program = program_of("election", leader, later(0.3, step("resign", whose="other")))
+    assert found_in(program) is None
+    plant_default_limit(monkeypatch, 2)
+    assert found_in(program) == "early release"
+
+
+def test_an_ignored_stop_timeout_is_found(monkeypatch):
+    release = later(0.3, step("release_held", whose="other", method="release"))
+    program = program_of("lock", in_block(step("work", seconds=5), clean_up=13.5), release, stop_timeout=1)
+    assert found_in(program) is None
+    monkeypatch.setattr(Work, "give_up_after", lambda *_: None)
+    assert found_in(program) == "needless wait"
+
+
+def test_a_release_that_waits_beyond_the_timeout_of_the_client_is_found(monkeypatch):
+    release = later(0.3, step("release_held", whose="other", method="release"))
+    program = program_of("lock", in_block(step("work", seconds=5), clean_up=13.5), release)
+    monkeypatch.setattr(Work, "wait", lambda _work, end, _timeout_s: asyncio.wait([end]))
+    assert found_in(program) == "late return"
+
+
+@pytest.mark.parametrize("ends", ["stop", "resign"])
+def test_a_working_block_that_is_excused_by_its_own_call_is_found(monkeypatch, ends):
+    program = program_of("election", [step("poll_elector", piece=0.5, callback=False, check="", declares=True, ends=ends)])
+    assert found_in(program) is None
+    plant_excused_working_block(monkeypatch)
+    assert found_in(program) == "early release"
+
+
+def test_a_failed_check_in_a_helper_that_does_not_cancel_the_block_is_found(monkeypatch):
+    program = program_of("lock", in_block(step("check_in_helper", after=0.5)), later(0.3, step("request_hand_over")))
+    assert found_in(program) is None
+    monkeypatch.setattr(Held, "_cancel_enclosing_block", lambda _: None)
+    assert found_in(program) == "work after loss"
+
+
+def test_a_withdrawn_hand_over_gives_a_reader_a_new_term_with_the_same_token():
+    leader = [step("poll_elector", piece=13.5, callback=True, check="", ends="")]
+    operator = later(
+        0.3,
+        step("request_hand_over", withdraw_after=1),
+        step("work", seconds=13),
+        step("use_held", whose="other", method="check"),
+    )
+    outcome = simulate(program_of("election", leader, operator, later(0.2, step("acquire"))))
+    assert outcome.violation is None
+    assert "Leadership.check returns" in "".join(outcome.trace)
 
 
 def test_programs_pass_on_threads():
@@ -155,12 +253,32 @@ def test_cancelling_at_every_await_finds_a_get_that_loses_its_item(monkeypatch):
     assert explore(program, every_await=True).outcome.violation.found_by == "item lost"
 
 
-def test_a_release_that_guesses_its_owner_is_found_and_reduced(monkeypatch):
-    monkeypatch.setattr(Callers, "to_release", lambda self, caller: next((each.held for each in self._holds), None))
-    late = [step("work", seconds=0.1), step("inspect", method="locked"), step("acquire", timeout=0.1), step("release")]
-    result = explore(program_of("lock", [step("acquire")], late))
-    assert result.outcome.violation.found_by == "ended by another"
+@pytest.mark.parametrize(
+    "scripts",
+    [
+        [in_block(step("work", seconds=1)), later(0.3, step("release"))],
+        [[step("acquire")], later(0.1, step("acquire", timeout=0.1), step("release"))],
+        [[step("acquire")], later(0.1, step("acquire")), later(0.3, step("release"))],
+    ],
+    ids=["block", "failure", "waiter"],
+)
+def test_an_unguarded_release_of_another_hold_is_found_and_reduced(monkeypatch, scripts):
+    program = program_of("lock", *scripts, [step("inspect", method="locked")])
+    assert found_in(program) is None
+    plant_unguarded_release(monkeypatch)
+    result = explore(program)
+    assert result.outcome.violation.found_by in {"release accepted", "ended by another"}
     assert "inspect" not in str(result.program)
+
+
+def test_a_refused_release_of_a_hold_that_was_passed_on_is_found(monkeypatch):
+    def refuse(lock, _owner):
+        raise NotHolderError(lock.name)
+
+    program = program_of("lock", [step("acquire", wait_for=5), step("work", seconds=0.1), step("release")])
+    assert found_in(program) is None
+    monkeypatch.setattr(Acquirable, "_to_release", refuse)
+    assert found_in(program) == "unexpected error"
 
 
 def test_a_key_that_goes_before_its_work_is_found(monkeypatch):
@@ -174,31 +292,27 @@ def test_a_key_that_goes_before_its_work_is_found(monkeypatch):
 @pytest.mark.parametrize("callback", [False, True])
 @pytest.mark.parametrize(
     "cause",
-    [step("request_hand_over"), step("set_health", health="false"), step("resign", whose="any")],
-    ids=["request", "health", "resign"],
+    [
+        step("request_hand_over"),
+        step("set_health", health="false"),
+        step("resign", whose="any"),
+        step("stop_elector", restart=False),
+    ],
+    ids=["request", "health", "resign", "stop"],
 )
 def test_a_hand_over_during_work_that_polls_is_found(monkeypatch, cause, callback):
-    leader = [step("poll_elector", piece=0.5, callback=callback, check="quick")]
-    program = program_of("election", leader, [step("work", seconds=0.3), cause, step("acquire")])
-    assert simulate(program).violation is None
-    monkeypatch.setattr(Pollers, "_working", lambda self: [])
-    assert simulate(program).violation.found_by == "two holders"
-
-
-@pytest.mark.parametrize(("cause", "check"), [(step("request_hand_over"), ""), (step("set_health", health="false"), "quick")])
-def test_a_hand_over_during_work_that_polls_beside_a_callback_is_found(monkeypatch, cause, check):
-    leader = [step("poll_beside_callback", piece=0.5, check=check)]
-    program = program_of("election", leader, [step("work", seconds=0.3), cause, step("acquire")])
-    assert simulate(program).violation is None
-    monkeypatch.setattr("raftkv.recipes._compat.pollers.MAX_WAIT_S", 0)
-    assert simulate(program).violation.found_by == "two holders"
+    leader = [step("poll_elector", piece=1, callback=callback, check="quick")]
+    program = program_of("election", leader, later(0.3, cause), stop_timeout=8)
+    assert found_in(program) is None
+    plant_ignored_readers(monkeypatch)
+    assert found_in(program) == "early release"
 
 
 def test_a_limit_for_the_clean_up_after_a_callback_is_found(monkeypatch):
     program = program_of("election", [step("fail_as_leader", clean_up=12)], [step("work", seconds=0.3), step("acquire")])
     assert simulate(program).violation is None
-    monkeypatch.setattr("raftkv.recipes.held.Held._timeout_s", lambda *_: 10)
-    assert simulate(program).violation.found_by == "two holders"
+    plant_default_limit(monkeypatch)
+    assert found_in(program) in {"early release", "two holders"}
 
 
 @pytest.mark.exhaustive
@@ -211,7 +325,7 @@ def test_a_leader_whose_helper_works_after_its_resignation_is_found(monkeypatch)
     body = (step("work", seconds=0.3), step("release_in_helper", form="wait", direct=False, beside=0.3))
     program = program_of("election", [step("with_object", body, clean_up=0)], [step("work", seconds=0.1), step("acquire")])
     assert simulate(program).violation is None
-    monkeypatch.setattr("raftkv.recipes._compat.calling_tasks._awaits_other_work", lambda *_: False)
+    monkeypatch.setattr(Block, "is_caller", Block.encloses_caller)
     assert simulate(program).violation.found_by == "two holders"
 
 
@@ -270,6 +384,20 @@ def test_a_cache_that_opens_just_before_an_outage_still_follows_the_cluster():
 def finds(found_by, recipe):
     drawn = (replace(draw_program(seed, [recipe]), faults=(), nodes=1) for seed in range(100))
     return any(each.violation and each.violation.found_by == found_by for each in map(simulate, drawn))
+
+
+@pytest.mark.parametrize(
+    ("plant", "found_by", "recipe"),
+    [
+        (plant_default_limit, "early release", "election"),
+        (plant_excused_working_block, "early release", "lock"),
+        (plant_ignored_readers, "early release", "election"),
+        (plant_unguarded_release, "release accepted", "lock"),
+    ],
+)
+def test_seeds_find_a_breach_of_the_rule_for_keys(monkeypatch, plant, found_by, recipe):
+    plant(monkeypatch)
+    assert finds(found_by, recipe)
 
 
 def test_a_cache_that_ignores_deletions_is_found(monkeypatch):

@@ -78,7 +78,7 @@ class DoubleBarrierModel(HoldModel):
     @action(2, whose=WHOSE)
     async def leave_round(self, task: Task, whose: str) -> None:
         if not self.runtime.blocking and (hold := self.find(task, whose)) and hold.source is task.recipe:
-            hold.task_knows |= hold.task is task
+            self.expect_release(task, hold)
             await self.call(task, hold.source, "leave", hold.held, raises=(TimeoutError, LostError))
 
     def _entries(self) -> list[Call]:
@@ -98,7 +98,7 @@ class DoubleBarrierModel(HoldModel):
         return [f"the key of revision {each} may enter" for each in sorted(inside - {hold.held.token for hold in self.holds})]
 
     async def stalled(self, _judge: Task) -> str:
-        if any(self.is_live(hold) or (self.runtime.blocking and hold.keeps_place) for hold in self.holds):
+        if any(self.is_live(hold) or (self.runtime.blocking and hold.ended_at == inf) for hold in self.holds):
             return ""
         entering = sum(call.ended == inf for call in self._entries())
         leaving = sum(call.ended == inf for call in self.calls_of("leave", "__aexit__", "__exit__"))

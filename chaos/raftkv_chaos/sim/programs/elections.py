@@ -4,17 +4,17 @@ term never ended   an elector has stopped, and `on_stopped_leading` was not call
 needless run       a function runs again, although its last term was not lost
 """
 
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
 from math import inf
-from typing import Any
+from typing import Any, ClassVar
 
 from raftkv.errors import HeldAlreadyError, LostError
-from raftkv.recipes.held import REQUESTED
 from raftkv_chaos.sim.programs.health import CHECKS, HealthModel
-from raftkv_chaos.sim.programs.holds import CLEAN_UPS_S, SLOW_CLEAN_UP_S, WHOSE, Hold
+from raftkv_chaos.sim.programs.holds import CLEAN_UPS_S, SLOW_WORK_S, STOP_TIMEOUTS_S, WHOSE, Hold
 from raftkv_chaos.sim.programs.locks import Attempt
-from raftkv_chaos.sim.programs.model import POLL_INTERVAL_S, ProgramError, Task, action
+from raftkv_chaos.sim.programs.model import POLL_INTERVAL_S, ProgramError, Task, Work, action
 from raftkv_chaos.sim.programs.program import TTL_S, Steps
 
 FORMS = ("run", "elect", "leader_only")
@@ -31,6 +31,8 @@ class Candidate:
     """Stands for its callbacks."""
     check: str
     elector: Any = None
+    is_polled: bool = False
+    """It runs only as long as its loop."""
     started_terms: int = 0
     stopped_terms: int = 0
 
@@ -41,6 +43,8 @@ class Candidate:
 
 class ElectionModel(HealthModel):
     """`Client.election`, `elect`, `leader_only` and `elector`."""
+
+    OPTIONS: ClassVar[Mapping[str, Sequence[Any]]] = {"stop_timeout": STOP_TIMEOUTS_S}
 
     @cached_property
     def candidates(self) -> list[Candidate]:
@@ -93,9 +97,11 @@ class ElectionModel(HealthModel):
             if form == "run":
                 await call(task.recipe, form, function, **options)
             elif form == "elect":
-                await call(client, form, self.name, function, ttl=TTL_S, **options)
+                await call(client, form, self.name, function, ttl=TTL_S, **self.program.options, **options)
             else:
-                await call(self.use(client, form)(self.name, ttl=TTL_S, **options)(function), "__call__")
+                await call(
+                    self.use(client, form)(self.name, ttl=TTL_S, **self.program.options, **options)(function), "__call__"
+                )
         except LostError:
             if not (terms and (terms[-1].resigned or self.runtime.blocking)):
                 self.report("needless error", f"{form} raises LostError without a resignation")
@@ -127,9 +133,15 @@ class ElectionModel(HealthModel):
     @action(timeout=(None, None, 0.05), restart=(False, True))
     async def stop_elector(self, task: Task, *, restart: bool, **options: Any) -> None:
         for candidate in [each for each in self.candidates if each.task.process == task.process][-1:]:
-            await self.call(task, candidate.elector, "stop", raises=(TimeoutError,), **options)
-            if restart and not self.ending:
+            await self._stop(task, candidate, raises=(TimeoutError,), **options)
+            if restart and not (self.ending or candidate.is_polled):
                 await self._start(task, candidate)
+
+    async def _stop(self, task: Task, candidate: Candidate, **options: Any) -> None:
+        for hold in self.holds:
+            if hold.task is candidate.task and not self.runtime.blocking:
+                hold.stopped_at = min(hold.stopped_at, self.runtime.now())
+        await self.call(task, candidate.elector, "stop", **options)
 
     async def _start(self, task: Task, candidate: Candidate) -> None:
         await self.call(task, candidate.elector, "start", raises=(RuntimeError,))
@@ -153,6 +165,7 @@ class ElectionModel(HealthModel):
         candidate.elector = self.use(self.runtime.client(parent.process), "elector")(
             self.name,
             ttl=TTL_S,
+            **self.program.options,
             on_started_leading=self.runtime.callback(started),
             on_stopped_leading=self.runtime.callback(stopped),
             **self.health_options(parent.process, check),
@@ -162,13 +175,12 @@ class ElectionModel(HealthModel):
 
     async def _loop(self, hold: Hold, clean_up: float) -> None:
         """A coroutine works until it is cancelled. A thread polls, and its elector waits for it."""
-        hold.protected = self.is_live(hold) or not self.runtime.blocking
         while not hold.task_knows and (self.is_live(hold) or not self.runtime.blocking):
             await self.runtime.sleep(POLL_INTERVAL_S)
             self.on_worked(hold.task)
         await self.runtime.sleep(clean_up)
 
-    @action(clean_up=(0.2, SLOW_CLEAN_UP_S))
+    @action(clean_up=(0.2, SLOW_WORK_S))
     async def fail_as_leader(self, task: Task, clean_up: float) -> None:
         """`on_started_leading` raises an error, and the first `on_stopped_leading` takes `clean_up` seconds."""
         callbacks = Task(f"callbacks of {task.name}", task.process, task.recipe)
@@ -187,6 +199,7 @@ class ElectionModel(HealthModel):
         elector = self.runtime.client(task.process).elector(
             self.name,
             ttl=TTL_S,
+            **self.program.options,
             on_started_leading=self.runtime.callback(started),
             on_stopped_leading=self.runtime.callback(stopped),
         )
@@ -195,73 +208,79 @@ class ElectionModel(HealthModel):
 
     # --- work that polls
 
-    @cached_property
-    def _polled(self) -> dict[int, Hold]:
-        """By token."""
-        return {}
+    @action(
+        4,
+        piece=(0.1, 0.5, 0.5, SLOW_WORK_S),
+        callback=(False, True),
+        check=("", "", "quick"),
+        declares=(False, True),
+        ends=("", "", "", "stop", "resign"),
+    )
+    async def poll_elector(
+        self, task: Task, *, piece: float, callback: bool, check: str, declares: bool = False, ends: str = ""
+    ) -> None:
+        """Works whenever it leads: first for `piece` seconds, then for at most half a second.
 
-    @action(2, piece=(0.1, 0.5), callback=(False, True), check=("", "quick"), declares=(False, True))
-    async def poll_elector(self, task: Task, *, piece: float, callback: bool, check: str, declares: bool = False) -> None:
-        """Works for `piece` seconds whenever it leads. `callback`: `on_started_leading` also runs, for the whole term."""
-        options = self.health_options(task.process, check)
-        if callback:
-            options["on_started_leading"] = lambda leadership: leadership.ended.wait()
-        elector = self.runtime.client(task.process).elector(self.name, ttl=TTL_S, **options)
-        poller = Task(f"loop of {task.name}", task.process, task.recipe)
-        self.attempts.append(Attempt(poller, None, waits=False))
+        `callback`: `on_started_leading` runs for the whole term. `declares`: the job is in `working()`.
+        `ends`: the job begins with this call, after which only `working()` keeps the key.
+        """
+        candidate = Candidate(Task(f"loop of {task.name}", task.process, task.recipe), check, is_polled=True)
+        pieces = iter([piece])
 
-        def hold_of(leadership: Any) -> Hold:
-            if leadership.token not in self._polled:
-                self._polled[leadership.token] = self.begin(poller, leadership, None, may_end=True, check=check)
-            return self._polled[leadership.token]
+        async def started(leadership: Any) -> None:
+            self._term_of(candidate, leadership)
+            await self.runtime.invoke(leadership.ended.wait if callback else bool)
+
+        elector = candidate.elector = self.runtime.client(task.process).elector(
+            self.name,
+            ttl=TTL_S,
+            **self.program.options,
+            on_started_leading=self.runtime.callback(started),
+            **self.health_options(task.process, check),
+        )
+        self.candidates.append(candidate)
+        self.attempts.append(Attempt(candidate.task, None, waits=False))
+
+        async def job(leadership: Any) -> None:
+            hold, seconds = self._term_of(candidate, leadership), next(pieces, min(piece, 0.5))
+            end = {"stop": partial(self._stop, task, candidate), "resign": partial(self.end, task, hold, "resign")}.get(ends)
+            if declares:
+                await self.run_piece(task, hold, seconds, 0.2, end)
+            else:
+                await self._work_as_reader(task, hold, seconds, end)
 
         async def poll() -> None:
             for _ in range(POLLS):
                 if declares:
                     with self.use(elector, "working")() as leadership:
                         if leadership is not None:
-                            await self.run_piece(task, hold_of(leadership), seconds=piece, clean_up=0.2, releases=False)
-                    await self.work(task, piece if elector.is_leader else POLL_INTERVAL_S)  # this read must delay nothing
+                            await job(leadership)
+                    await self.work(task, 0.5 if elector.is_leader else POLL_INTERVAL_S)  # this read must delay nothing
                 elif (leadership := elector.leadership) is None:
                     await self.work(task, POLL_INTERVAL_S)
                 else:
-                    hold_of(leadership).polled = True
-                    await self.run_body(hold_of(leadership), (), 0.0, then=partial(self.work, task, piece))
+                    await job(leadership)
 
         await self.enter(task, elector)
         await self.leave_after(task, elector, poll())
 
-    @action(2, piece=(0.1, 0.5), check=("", "quick"))
-    async def poll_beside_callback(self, task: Task, *, piece: float, check: str) -> None:
-        """Works whenever `is_leader` is true, while `on_started_leading` runs. Without a `check`, only a hand-over waits for that."""
-        if self.runtime.blocking:
+    def _term_of(self, candidate: Candidate, leadership: Any) -> Hold:
+        """The callback or the loop may see a term first. Two terms may have one token, and a thread gets a new wrapper each time."""
+        term = getattr(leadership, "_inner", leadership)
+        known = (each for each in self.holds if getattr(each.held, "_inner", each.held) is term)
+        return next(known, None) or self.begin(candidate.task, leadership, None, may_end=True, check=candidate.check)
+
+    async def _work_as_reader(self, task: Task, hold: Hold, seconds: float, end: Work | None) -> None:
+        if end is not None:
+            await end()
+            await self.work(task, seconds)
             return
-        poller = Task(f"loop of {task.name}", task.process, task.recipe)
-        self.attempts.append(Attempt(poller, None, waits=False))
-        terms: list[Hold] = []
-
-        async def started(leadership: Any) -> None:
-            terms.append(hold := self.begin(poller, leadership, None, may_end=True, check=check))
-            hold.polled = True
-
-            def on_ended() -> None:
-                is_awaited = check or leadership.lost_reason == REQUESTED
-                hold.task_knows |= not is_awaited or leadership._work.declared
-
-            leadership.ended.add_callback(on_ended)
-            await leadership.ended.wait()
-
-        async def poll() -> None:
-            for _ in range(POLLS):
-                if elector.is_leader:
-                    await self.run_body(terms[-1], (), 0.0, then=partial(self.work, task, piece))
-                else:
-                    await self.work(task, POLL_INTERVAL_S)
-
-        options = self.health_options(task.process, check)
-        elector = self.runtime.client(task.process).elector(self.name, ttl=TTL_S, on_started_leading=started, **options)
-        await self.enter(task, elector)
-        await self.leave_after(task, elector, poll())
+        hold.readers.append(task)
+        try:
+            await self.work(task, seconds)
+        finally:
+            self.check()
+            hold.readers.remove(task)
 
     # --- checks
 
@@ -280,7 +299,7 @@ class ElectionModel(HealthModel):
             and each.task.process not in self.closed
             and self.stays_healthy(each.task.process, each.check)
         ]
-        if started and not any(hold.keeps_place for hold in self.holds):
+        if started and not any(hold.ended_at == inf for hold in self.holds):
             return f"there is no leader after {len(self.holds)} terms, although {started[0]} is started"
         return await super().stalled(judge)
 

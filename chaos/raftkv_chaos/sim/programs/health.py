@@ -34,6 +34,11 @@ class HealthModel(DerivedLockModel):
         """`check`: one of CHECKS, or empty for none."""
         return not check or (check != "watchdog" and self.health[process] == "good")
 
+    def check(self) -> None:
+        for hold in self.holds:  # after a fault and on threads, any check may time out
+            hold.may_be_unhealthy |= bool(hold.check) and not (self.calm and self.stays_healthy(hold.task.process, hold.check))
+        super().check()
+
     def health_options(self, process: int, check: str) -> dict[str, Any]:
         """Returns the argument `healthy`, if there is a `check`."""
 

@@ -1,7 +1,8 @@
-"""The models of recipes that are used like a lock, with four rules beside those of all holds.
+"""The models of recipes that are used like a lock, with five rules beside those of all holds.
 
 free place refused   a call that does not wait fails, although all callers at that time would have fitted
-release ignored      `release` ends nothing, although it is meant for a hold without a block
+release ignored      `release` of the object does not end the hold that it is meant for
+release accepted     `release` of a caller without a hold does not raise NotHolderError, although it may not be meant for another's
 stalled              a call waits, although all holders and waiting callers would fit
 late wake-up         the key of a waiting call has its turn, and its hold does not begin
 """
@@ -13,9 +14,9 @@ from itertools import takewhile
 from math import inf
 from typing import Any, ClassVar
 
-from raftkv.errors import HeldAlreadyError, LostError, NotAcquiredError
+from raftkv.errors import HeldAlreadyError, LostError, NotAcquiredError, NotHolderError
 from raftkv.recipes.key_names import HAND_OVER
-from raftkv_chaos.sim.programs.holds import CLEAN_UPS_S, SLOW_CLEAN_UP_S, WHOSE, Hold, HoldModel
+from raftkv_chaos.sim.programs.holds import CLEAN_UPS_S, SLOW_WORK_S, STOP_TIMEOUTS_S, WHOSE, Hold, HoldModel
 from raftkv_chaos.sim.programs.model import TIMEOUTS_S, Errors, Task, Work, action
 from raftkv_chaos.sim.programs.program import TTL_S, Steps
 
@@ -31,8 +32,8 @@ class Attempt:
     source: Any
     hold: Hold | None = None
     began: float = 0.0
-    earlier_calls: int = 0
-    """The number of calls before it. Times cannot order them, because a call may take no simulated time."""
+    is_direct: bool = True
+    """False under `wait_for`, whose own task becomes the owner of the hold."""
     failed_at: float = inf
     waits: bool = True
     """False if it competes only at times, as an elector does."""
@@ -46,16 +47,15 @@ class Attempt:
 class LockModel(HoldModel):
     """`Client.lock`, and the base of the others."""
 
-    OPTIONS: ClassVar[Mapping[str, Sequence[Any]]] = {"timeout": (None, None, None, 0.05, 1.0), "delay": (0, 0, 0, 1)}
+    OPTIONS: ClassVar[Mapping[str, Sequence[Any]]] = {
+        "timeout": (None, None, None, 0.05, 1.0),
+        "delay": (0, 0, 0, 1),
+        "stop_timeout": STOP_TIMEOUTS_S,
+    }
 
     @cached_property
     def attempts(self) -> list[Attempt]:
         """All so far."""
-        return []
-
-    @cached_property
-    def _helpers(self) -> list[Attempt]:
-        """The calls of `release` that were meant for the hold of another task."""
         return []
 
     def make(self, client: Any) -> Any:
@@ -87,13 +87,13 @@ class LockModel(HoldModel):
         return line[:1]
 
     async def stalled(self, judge: Task) -> str:
-        holders = [hold.source for hold in self.holds if hold.keeps_place]
+        holders = [hold.source for hold in self.holds if hold.ended_at == inf]
         if (waiting := self.waiting()) and all(self.fit([*holders, each.source]) for each in waiting):
             return f"{waiting[0].task.name} waits for a free place, after {len(self.holds)} holds"
         return await super().stalled(judge)
 
-    async def _attempt(self, task: Task, acquire: Work) -> Hold:
-        attempt = Attempt(task, self.acquirable(task), began=self.runtime.now(), earlier_calls=len(self.calls))
+    async def _attempt(self, task: Task, acquire: Work, *, is_direct: bool = True) -> Hold:
+        attempt = Attempt(task, self.acquirable(task), began=self.runtime.now(), is_direct=is_direct)
         self.attempts.append(attempt)
         raises: Errors = (TimeoutError, NotAcquiredError)
         if any(hold.task is task and hold.ended_at == inf for hold in self.holds) or self.program.faults:
@@ -106,65 +106,87 @@ class LockModel(HoldModel):
             if isinstance(error, NotAcquiredError) and not self.disturbed and self.fit(rivals):
                 self.report("free place refused", f"{task.name} gets {error!r} as one of {len(rivals)} callers")
             raise
-        may_end = any(
-            each.source is attempt.source and each.ended_at >= self.runtime.now() - self.runtime.settle_s
-            for each in self._helpers
-        )
-        attempt.hold = self.begin(task, held, attempt.source, may_end=may_end)  # a helper may be faster than this task
+        # A release may find the hold before this task has it.
+        releases = [each for each in self.calls_of("release") if each.target is attempt.source]
+        since = attempt.began if self.runtime.blocking else inf if is_direct else self.runtime.now()
+        may_end = any((each.ended if self.runtime.blocking else each.began) >= since for each in releases)
+        attempt.hold = self.begin(task, held, attempt.source, may_end=may_end)
         return attempt.hold
 
-    def _last_attempt(self, task: Task, source: Any) -> Attempt:
-        return [each for each in self.attempts if each.task is task and each.source is source][-1]
+    def _refusal(self, attempts: list[Attempt]) -> bool | None:
+        """Whether the history of an object forbids the release of another caller's hold.
 
-    def _has_failed(self, task: Task, source: Any) -> bool:
-        """Whether its last attempt has failed or was lost, and it has not called `release` since."""
-        last = self._last_attempt(task, source)
-        released = any(
-            call.target is source and call.task is task and call.method == "release"
-            for call in self.calls[last.earlier_calls :]
-        )
-        return (last.hold is None or self.is_lost(last.hold)) and not released
+        None: that depends on the order of events at the same time, or on which calls were meant for a lost hold.
+        """
+        failed_at = max((each.failed_at for each in attempts if each.failed_at < inf), default=-inf)
+        waiting = [each for each in self.waiting() if each in attempts]
+        lost = [each.hold for each in attempts if each.hold and each.hold.lost_at < inf]
+        if failed_at > max(each.began for each in attempts) or any(each.began < self.runtime.now() for each in waiting):
+            return True
+        releases = [each.began for each in self.calls_of("release") if each.target is attempts[0].source]
+        if any(self._awaits_release(hold) and max(releases, default=-inf) < hold.lost_at < self.runtime.now() for hold in lost):
+            return True
+        began = max(each.began for each in attempts if each.failed_at > each.began)  # a call that fails at once may not count
+        return None if waiting or lost or failed_at >= began else False
 
-    def _is_passed_on(self, hold: Hold, task: Task) -> bool:
-        """Whether a task that has used the object may release it. The first release after a loss is never meant for it."""
-        if self._has_failed(task, hold.source):
-            last = self._last_attempt(task, hold.source)
-            later = [each.hold for each in self.attempts[self.attempts.index(last) :]]
-            return last.hold is None and hold in later and hold.task.finished and not hold.in_block
-        return not hold.in_block
+    def _awaits_release(self, hold: Hold) -> bool:
+        """Whether it was lost, and the program would still release it through its object."""
+        return hold.lost_at < inf and not (hold.in_block or hold.is_released)
 
-    def _must_release(self, hold: Hold, task: Task) -> bool:
-        """As `_is_passed_on`, where there is no doubt. A hold that was requested before the task's attempt failed is a rival's."""
-        last = self._last_attempt(task, hold.source)
-        is_rival = last.hold is None and any(each.hold is hold and each.began <= last.failed_at for each in self.attempts)
-        return not is_rival and self._is_passed_on(hold, task)
+    def _expect_release_of_object(self, task: Task, attempts: list[Attempt]) -> tuple[Hold | None, bool | None]:
+        """Returns the hold that the call must end, if that is certain, and whether it must raise NotHolderError; None: it may."""
+        since = self.runtime.now() - self.runtime.settle_s
+        holds = [each.hold for each in attempts if each.hold and each.hold.ended_at >= since]
+        holds.sort(key=lambda hold: (self.is_live(hold), hold.ended_at == inf, hold.held.token), reverse=True)
+        own = [hold for hold in holds if any(each.hold is hold and each.task is task and each.is_direct for each in attempts)]
+        free = [hold for hold in holds if not hold.in_block and self.is_live(hold)]
+        if own and not self.runtime.blocking and self.is_at_work(own[0]):
+            self.expect_release(task, own[0])
+            return own[0], False
+        if self.runtime.blocking or own:  # a hold may end before the call looks for it
+            for hold in own + free:
+                self.expect_release(task, hold)
+            return None, None
+        tried = [each for each in attempts if each.task is task and each.is_direct]
+        if tried and tried[-1].hold and self._awaits_release(tried[-1].hold):  # a late release ends no other hold
+            self.expect_release(task, tried[-1].hold)
+            return None, None
+        if not any(map(self.is_live, holds)):
+            return None, None if holds or self.waiting() else False
+        refused = all(hold.body_runs for hold in holds) or self._refusal(attempts)
+        if refused:
+            return None, None if any(each.hold and self.is_lost(each.hold) for each in tried) else True
+        for hold in free[:1]:
+            self.expect_release(task, hold)
+        return (free[0], False) if free and refused is False else (None, None)
 
     # --- actions
 
     @action(3, blocking=(None, None, False), timeout=TIMEOUTS_S, wait_for=WAIT_FOR_S)
     async def acquire(self, task: Task, **options: Any) -> Hold:
-        return await self._attempt(task, partial(self.call, task, self.acquirable(task), "acquire", **options))
+        is_direct = self.runtime.blocking or options.get("wait_for") is None
+        return await self._attempt(
+            task, partial(self.call, task, self.acquirable(task), "acquire", **options), is_direct=is_direct
+        )
 
-    @action(2)
+    @action(3)
     async def release(self, task: Task) -> None:
-        """Ends the task's own hold. It means that of another if it has never tried to acquire, or if that was passed on."""
+        """Ends the task's own hold. Without one, it ends the newest hold without a block, unless `_refusal` forbids that."""
+        self.check()
         source = self.acquirable(task)
-        holds = [hold for hold in self.holds if hold.source is source and hold.ended_at == inf]
-        deliberate = not any(each.task is task and each.source is source for each in self.attempts)
-        for hold in holds:
-            hold.may_end |= deliberate or hold.task is task or self._is_passed_on(hold, task)
-            hold.task_knows |= hold.task is task
-        if deliberate or not (
-            self._has_failed(task, source) or any(hold.task is task and self.is_live(hold) for hold in holds)
-        ):
-            self._helpers.append(Attempt(task, source, failed_at=self.runtime.now()))
-        left = [hold for hold in holds if not hold.in_block and (deliberate or self._must_release(hold, task))]
-        released = await self.call(task, source, "release")
-        is_exact = self.calm and not self.runtime.blocking and not any(map(self.is_lost, self.holds))
-        if is_exact and not released and any(map(self.is_live, left)):
-            self.report("release ignored", f"{task.name} cannot release what {left[0].task.name} has left to it")
+        attempts = [each for each in self.attempts if each.source is source]
+        meant, refused = self._expect_release_of_object(task, attempts)
+        is_racing = any(not each.is_direct for each in self.waiting())
+        try:
+            await self.call(task, source, "release", raises=() if refused is False else (NotHolderError,))
+        except NotHolderError:
+            return
+        if refused and not is_racing:
+            self.report("release accepted", f"{task.name} has no hold, and its release() raises no error")
+        if meant is not None and self.is_live(meant):
+            self.report("release ignored", f"{task.name} cannot release {meant.held!r}")
 
-    @action(3, has_body=True, clean_up=CLEAN_UPS_S)
+    @action(3, has_body=True, clean_up=(*CLEAN_UPS_S, SLOW_WORK_S))
     async def with_object(self, task: Task, body: Steps, clean_up: float) -> None:
         hold = await self._attempt(task, partial(self.enter, task, self.acquirable(task)))
         await self._run_block(hold, hold.source, body, clean_up)
@@ -190,21 +212,20 @@ class LockModel(HoldModel):
                 self.report("needless error", f"the finished block of {hold.held!r} raises LostError")
             raise
 
-    @action(
-        3, whose=(*WHOSE, "any"), seconds=(0.1, 1.0, 3.5), clean_up=(0.0, SLOW_CLEAN_UP_S, 0.2), releases=(False, False, True)
-    )
-    async def working(self, task: Task, whose: str, **options: Any) -> None:
+    @action(3, whose=WHOSE, seconds=(0.1, 1.0, 3.5), clean_up=(0.0, SLOW_WORK_S, 0.2), releases=(False, False, True))
+    async def working(self, task: Task, whose: str, seconds: float, clean_up: float, *, releases: bool) -> None:
         if (hold := self.find(task, whose)) is None:
             return
-        if hold.polled and hold.body_runs:  # after the first `working()`, the client waits for no loop that polls
-            return
+        self.declared.add(hold.task)
         was_live = self.is_live(hold)
         try:
             with self.use(hold.held, "working")():
                 self.note(task, f"works for {hold.held!r}")
                 if not was_live:
                     self.report("wrong result", f"working() begins after the end of {hold.held!r}")
-                await self.run_piece(task, hold, **options)
+                await self.run_piece(
+                    task, hold, seconds, clean_up, partial(self.end, task, hold, "release") if releases else None
+                )
         except LostError:
             if self.is_live(hold):
                 self.report("needless error", f"working() raises LostError during {hold.held!r}")
@@ -221,7 +242,11 @@ class LockModel(HoldModel):
 class SemaphoreModel(LockModel):
     """`Client.semaphore`."""
 
-    OPTIONS: ClassVar[Mapping[str, Sequence[Any]]] = {"limit": (1, 2, 2, 3, 8), "blocking": (True, True, False)}
+    OPTIONS: ClassVar[Mapping[str, Sequence[Any]]] = {
+        "limit": (1, 2, 2, 3, 8),
+        "blocking": (True, True, False),
+        "stop_timeout": STOP_TIMEOUTS_S,
+    }
 
     def have_turn(self, line: list[Any]) -> list[Any]:
         waiting = [each for each in line if b"/line/" in each.key]

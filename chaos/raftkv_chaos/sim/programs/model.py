@@ -170,6 +170,9 @@ class Model:
     def check(self) -> None:
         """Checks what must hold at all times."""
 
+    async def check_keys(self, judge: Task) -> None:
+        """As `check`, for what needs a read of the cluster."""
+
     def on_worked(self, task: Task) -> None:
         """Called when a task has worked for a while without being cancelled."""
 
@@ -198,13 +201,9 @@ class Model:
 
     @action(3, seconds=(0.0, 0.003, 0.02, 0.1, 0.1, 0.3, 0.3, 1.0, 3.5))
     async def work(self, task: Task, seconds: float, *, in_child: bool = False) -> None:
-        task.sleeping = True
-        try:
-            await self.runtime.sleep(seconds)
-            if in_child:  # a cancellation reaches a child task one turn after its parent
-                await asyncio.sleep(0)
-        finally:
-            task.sleeping = False
+        await self.stay_busy(task, seconds)
+        if in_child:  # a cancellation reaches a child task one turn after its parent
+            await asyncio.sleep(0)
         self.on_worked(task)
 
     @action(0.3)
@@ -220,6 +219,14 @@ class Model:
         """The other tasks of the process may be in any call or block, and go on using the client."""
         self.closed.add(task.process)
         await self.call(task, self.runtime.client(task.process), "close")
+
+    async def stay_busy(self, task: Task, seconds: float) -> None:
+        """Sleeps. The program does not let go meanwhile."""
+        task.sleeping = True
+        try:
+            await self.runtime.sleep(seconds)
+        finally:
+            task.sleeping = False
 
     async def cancel_waits(self, task: Task, target: Any) -> None:
         """Calls `cancel`, if the object has it."""
@@ -410,10 +417,9 @@ class Model:
         for task, fault in zip(faults, self.program.faults, strict=True):
             self.start(task, partial(self._inject, fault))
         while not all(task.finished for task in faults):
-            await self.runtime.sleep(POLL_INTERVAL_S)
-            self.check()
+            await self._poll(judge)
             await self._check_wake_ups(judge)
-        await self.eventually("stalled", partial(self._busy, judge))
+        await self.eventually(judge, "stalled", partial(self._busy, judge))
         self.note(judge, "the program lets go")
         self.ending = True
         for cancel in cancels:
@@ -421,8 +427,8 @@ class Model:
         closers = [Task(f"end of process {number}", number, None) for number in range(len(self.program.delays_s))]
         for task in closers:
             self.start(task, self._end_process)
-        await self.eventually("never ends", partial(self._unfinished, closers))
-        await self.eventually("left behind", partial(self._left_behind, judge))
+        await self.eventually(judge, "never ends", partial(self._unfinished, closers))
+        await self.eventually(judge, "left behind", partial(self._left_behind, judge))
         if self.outcome.violation is None:
             await self.check_end(judge)
 
@@ -441,7 +447,7 @@ class Model:
         self.note(task, str(fault))
         await (self.revoke(task, fault.process) if fault.kind == "revoke" else self.runtime.inject(fault))
 
-    async def eventually(self, found_by: str, complaint: Callable[[], Awaitable[str]]) -> None:
+    async def eventually(self, judge: Task, found_by: str, complaint: Callable[[], Awaitable[str]]) -> None:
         """Waits until there is no complaint. Reports one that lasts for PATIENCE_S."""
         last, since = "", 0.0
         while self.outcome.violation is None and (text := await complaint()):
@@ -449,8 +455,12 @@ class Model:
                 last, since = text, self.runtime.now()
             if self.runtime.now() > since + PATIENCE_S:
                 self.report(found_by, text)
-            await self.runtime.sleep(POLL_INTERVAL_S)
-            self.check()
+            await self._poll(judge)
+
+    async def _poll(self, judge: Task) -> None:
+        await self.runtime.sleep(POLL_INTERVAL_S)
+        self.check()
+        await self.check_keys(judge)
 
     async def _check_wake_ups(self, judge: Task) -> None:
         """`stalled` judges only the end, and by then a later change or a timeout may have ended a wait that missed its event."""

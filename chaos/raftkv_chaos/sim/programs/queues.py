@@ -91,7 +91,8 @@ class QueueModel(HoldModel):
     async def done(self, task: Task, whose: str) -> None:
         if hold := self.find(task, whose):
             item = self.items[hold.held.value]
-            item.is_finished |= self.is_live(hold)
+            if self.is_live(hold):  # in any task, the call declares that the work has ended
+                item.is_finished = hold.released_itself = hold.task_knows = True
             await self.end(task, hold, "done")
             item.is_removed = True
 
@@ -132,7 +133,7 @@ class QueueModel(HoldModel):
         if not waiting:
             return ""
         queued = {each.value for each in await self.keys(judge) if b"/items/" in each.key}
-        free = queued - {hold.held.value for hold in self.holds if hold.keeps_place}
+        free = queued - {hold.held.value for hold in self.holds if hold.ended_at == inf}
         return f"{waiting[0].task.name} waits beside {sorted(free)}" if free else ""
 
     async def _lost_items(self, judge: Task) -> str:
@@ -143,7 +144,7 @@ class QueueModel(HoldModel):
         return f"{lost} cannot be found" if len(lost) > in_doubt else ""
 
     async def check_end(self, judge: Task) -> None:
-        await self.eventually("item lost", partial(self._lost_items, judge))
+        await self.eventually(judge, "item lost", partial(self._lost_items, judge))
         keys = [each for each in await self.keys(judge) if _is_item(each.key)]
         for each in await self.keys(judge):
             if b"/undelivered/" in each.key and not any(item.key.endswith(each.key.rpartition(b"/")[2]) for item in keys):
