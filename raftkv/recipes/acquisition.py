@@ -148,6 +148,10 @@ async def delete_after(putting: "asyncio.Task[Any]", session: Session, *keys: by
                 await session.give_up_key(key, attempt)
 
 
+def _has_block(held: Held) -> bool:
+    return any(block.main and block.thread != ANY_THREAD for block in held._work)
+
+
 class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
     """Something that can be acquired and held. It can be acquired again, and by several tasks.
 
@@ -188,6 +192,8 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         self._owners: dict[AnyHeld, object] = {}
         self._lost: dict[AnyHeld, object] = {}
         """As `_owners`, for holds that have ended without a release. Their late release must not end a newer hold."""
+        self._losers: set[object] = set()
+        """The owners of such holds without a block, until their next call. They may still release after another caller has."""
         self._waiting = 0
         self._has_failed = False
         """Whether an `acquire` has failed since the last one began."""
@@ -247,6 +253,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
 
         self._waiting += 1
         self._has_failed = False
+        self._losers.discard(owner)
         self._lost = {held: each for held, each in self._lost.copy().items() if each != owner and not held._release_queued}
         try:
             async with self._unless_cancelled(), within(seconds or None, missing):
@@ -278,6 +285,9 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
     def _on_over(self, held: AnyHeld) -> None:
         if not held._release_queued:
             self._lost[held] = self._owners[held]
+        if not (held._release_queued or _has_block(held)):
+            losers = {*self._losers, self._owners[held]}
+            self._losers = {each for each in losers if not (isinstance(each, asyncio.Task) and each.done())}
         del self._owners[held]
 
     async def release(self, *, owner: object = None) -> bool:
@@ -300,14 +310,16 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         """The hold that a `release` of this owner refers to. It may be lost. For any thread."""
         owners = self._owners.copy() | {held: each for held, each in self._lost.copy().items() if not held._release_queued}
         holds = sorted((held for held in owners if not held.inherited), key=lambda held: (held.ended.is_set(), -held.token))
+        has_lost = owner in self._losers
+        self._losers.discard(owner)
         if own := [held for held in holds if owners[held] == owner]:
             return own[0]
-        without_block = [held for held in holds if not any(block.main and block.thread != ANY_THREAD for block in held._work)]
+        without_block = [held for held in holds if not _has_block(held)]
         if not holds or holds[0].ended.is_set():
             return next(iter(without_block), None)
         if lost := [held for held in without_block if held.ended.is_set() and not held._release_queued]:
             self._lost.pop(lost[0], None)  # of the two calls that are due, the later one can safely end the current hold
-        if lost or not without_block or self._waiting or self._has_failed:
+        if lost or has_lost or not without_block or self._waiting or self._has_failed:
             raise NotHolderError(self.name)
         return without_block[0]
 

@@ -1,0 +1,24 @@
+"""A `release()` of a caller without a hold exposes no work of the callers with which it shares the object."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from raftkv.errors import NotHolderError
+
+
+@pytest.mark.parametrize("before_next_hold", [True, False])
+def test_a_late_release_after_a_stray_one_leaves_the_next_hold(client, name, before_next_hold):
+    lock = client.lock(name)
+    with ThreadPoolExecutor(1) as loser, ThreadPoolExecutor(1) as stranger:
+        lost = loser.submit(lock.acquire).result()
+        client.delete(lost.key)
+        assert lost.lost.wait(30)
+        assert not lock.locked()
+        if before_next_hold:
+            assert not stranger.submit(lock.release).result()
+        held = lock.acquire()
+        if not before_next_hold:
+            assert isinstance(stranger.submit(lock.release).exception(), NotHolderError)
+        assert isinstance(loser.submit(lock.release).exception(), NotHolderError)
+    assert held.verify()
