@@ -315,11 +315,14 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         if own := [held for held in holds if owners[held] == owner]:
             return own[0]
         without_block = [held for held in holds if not _has_block(held)]
+        in_doubt = self._waiting or self._has_failed
         if not holds or holds[0].ended.is_set():
+            if in_doubt and any(not (held._over.done() or held._release_queued) for held in without_block):
+                raise NotHolderError(self.name)  # an unhealthy holder keeps its key until this call
             return next(iter(without_block), None)
         if lost := [held for held in without_block if held.ended.is_set() and not held._release_queued]:
             self._lost.pop(lost[0], None)  # of the two calls that are due, the later one can safely end the current hold
-        if lost or has_lost or not without_block or self._waiting or self._has_failed:
+        if lost or has_lost or not without_block or in_doubt:
             raise NotHolderError(self.name)
         return without_block[0]
 

@@ -1,9 +1,11 @@
 """A `release()` of a caller without a hold exposes no work of the callers with which it shares the object."""
 
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from raftkv.client import HealthCheck
 from raftkv.errors import NotHolderError
 
 
@@ -22,3 +24,16 @@ def test_a_late_release_after_a_stray_one_leaves_the_next_hold(client, name, bef
             assert isinstance(stranger.submit(lock.release).exception(), NotHolderError)
         assert isinstance(loser.submit(lock.release).exception(), NotHolderError)
     assert held.verify()
+
+
+def test_a_release_after_a_failed_campaign_leaves_the_key_of_an_unhealthy_leader(client, name):
+    is_sick = threading.Event()
+    check = HealthCheck(lambda: not is_sick.is_set(), interval=0.2, failures=1)
+    campaign = client.election(name, ttl=60).campaign(healthy=check)
+    held = campaign.acquire()
+    is_sick.set()
+    assert held.ended.wait(30)
+    with ThreadPoolExecutor(1) as rival:
+        assert isinstance(rival.submit(campaign.acquire, timeout=0.1).exception(), TimeoutError)
+        assert isinstance(rival.submit(campaign.release).exception(), NotHolderError)
+    assert client.verify(held.token)
