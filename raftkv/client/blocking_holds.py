@@ -280,13 +280,18 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
 
     def __enter__(self) -> Twin:
         block = thread_block()
-        held = self.acquire()
+        held = None
         try:
+            self._inner._entering[block] = current_owner()
+            held = self.acquire()
             held._begin_block(block)
             self._blocks.enter(threading.get_ident(), (held, block))
+            del self._inner._entering[block]
         except BaseException:
-            self._blocks.discard((held, block))
-            abandon(held._inner, block)
+            if held is not None:
+                self._blocks.discard((held, block))
+                abandon(held._inner, block)
+            self._inner._entering.pop(block, None)
             raise
         return held
 

@@ -194,6 +194,8 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         """As `_owners`, for holds that have ended without a release. Their late release must not end a newer hold."""
         self._losers: set[object] = set()
         """The owners of such holds without a block, until their next call. They may still release after another caller has."""
+        self._entering: dict[Block, object] = {}
+        """The owner of each block that a thread is about to begin. Its hold already counts as having that block."""
         self._waiting = 0
         self._has_failed = False
         """Whether an `acquire` has failed since the last one began."""
@@ -314,7 +316,8 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         self._losers.discard(owner)
         if own := [held for held in holds if owners[held] == owner]:
             return own[0]
-        without_block = [held for held in holds if not _has_block(held)]
+        entering = self._entering.copy().values()  # before the blocks, because a thread adds its block and then leaves this
+        without_block = [held for held in holds if not (owners[held] in entering or _has_block(held))]
         in_doubt = self._waiting or self._has_failed
         if not holds or holds[0].ended.is_set():
             if in_doubt and any(not (held._over.done() or held._release_queued) for held in without_block):

@@ -37,3 +37,17 @@ def test_a_release_after_a_failed_campaign_leaves_the_key_of_an_unhealthy_leader
         assert isinstance(rival.submit(campaign.acquire, timeout=0.1).exception(), TimeoutError)
         assert isinstance(rival.submit(campaign.release).exception(), NotHolderError)
     assert client.verify(held.token)
+
+
+def test_a_release_between_the_acquisition_and_the_block_of_a_thread_is_refused(client, name, monkeypatch):
+    lock = client.lock(name)
+
+    def acquire_and_meet_a_release(acquire=lock.acquire):
+        held = acquire()
+        with ThreadPoolExecutor(1) as stranger:
+            assert isinstance(stranger.submit(lock.release).exception(), NotHolderError)
+        return held
+
+    monkeypatch.setattr(lock, "acquire", acquire_and_meet_a_release)
+    with lock as held:
+        assert held.verify()
