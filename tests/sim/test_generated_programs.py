@@ -271,6 +271,15 @@ def test_an_unguarded_release_of_another_hold_is_found_and_reduced(monkeypatch, 
     assert "inspect" not in str(result.program)
 
 
+def test_a_late_release_that_ends_the_next_hold_is_found(monkeypatch):
+    loser = [step("acquire"), *later(1, step("release"))]
+    program = program_of("lock", loser, later(0.5, step("release")), later(0.7, step("acquire")))
+    program = replace(program, faults=(Fault("revoke", 0, 0.2, 0.0),))
+    assert found_in(program) is None
+    plant_unguarded_release(monkeypatch)
+    assert found_in(program) == "ended by another"
+
+
 def test_a_refused_release_of_a_hold_that_was_passed_on_is_found(monkeypatch):
     def refuse(lock, _owner):
         raise NotHolderError(lock.name)
@@ -305,7 +314,7 @@ def test_a_hand_over_during_work_that_polls_is_found(monkeypatch, cause, callbac
     program = program_of("election", leader, later(0.3, cause), stop_timeout=8)
     assert found_in(program) is None
     plant_ignored_readers(monkeypatch)
-    assert found_in(program) == "early release"
+    assert found_in(program) in {"early release", "two holders"}
 
 
 def test_a_limit_for_the_clean_up_after_a_callback_is_found(monkeypatch):

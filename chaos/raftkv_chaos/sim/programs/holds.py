@@ -219,12 +219,14 @@ class HoldModel(Model):
         idle = [hold for hold in {hold.held.token: hold for hold in self.holds}.values() if self._should_be_deleted(hold)]
         if not (kept or idle):
             return
-        tokens = {each.create_revision for each in await self.keys(judge)}
+        leases = {each.create_revision: each.lease for each in await self.keys(judge)}
         for hold in kept:
-            if hold.held.token not in tokens and self.must_keep_key(hold) and (self.calm or await self._has_lease(judge, hold)):
+            if hold.held.token not in leases and self.must_keep_key(hold) and (self.calm or await self._has_lease(judge, hold)):
                 self.report("early release", f"the key of {hold.held!r} is deleted before its work has ended")
         for hold in idle:
-            if hold.held.token in tokens and self.calm:
+            if (
+                leases.get(hold.held.token) == hold.held.lease and self.calm
+            ):  # the key of a failed job stays under another lease
                 self.report("needless wait", f"{hold.held!r} keeps its key")
 
     async def _has_lease(self, judge: Task, hold: Hold) -> bool:
@@ -406,7 +408,7 @@ class HoldModel(Model):
     @action(whose=WHOSE, method=("check", "check_lost", "verify", "txn", "guard"))
     async def use_held(self, task: Task, whose: str, method: str) -> None:
         if hold := self.find(task, whose):
-            was_live = self.is_live(hold)
+            was_live = self.is_live(hold) or bool(self.pending("done"))  # a job counts as held until its removal is confirmed
             result = await self.call_held(task, hold, method)
             if method == "check" and not was_live:
                 self.report("wrong result", f"check() passes for {hold.held!r}")
