@@ -379,7 +379,7 @@ class BlockingClient(BlockingTwin[Client]):
     def close(self) -> None:
         """Revokes the client's leases and closes its connections; pending calls fail. Idempotent."""
         self._direct_client.close_connections()
-        close_on_loop(self._inner.close())
+        close_on_loop(self._inner.close(), self._inner._sessions.queue_close)
 
     put = _one_call(Client.put)
     put_if_absent = _one_call(Client.put_if_absent)

@@ -217,6 +217,8 @@ class Held:
         """As `check` raises it after the end, for any thread."""
         if self.inherited:
             return LostError(self.name, INHERITED)
+        if self._session.close_queued and not (self.lost_reason or self._release_queued):
+            return LostError(self.name, CLOSED)
         return LostError(self.name, self.lost_reason or (RAN_OUT if self.lost.is_set() else RELEASED))
 
     @property

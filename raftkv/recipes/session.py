@@ -107,6 +107,7 @@ class Session:
         self.lost_reason = ""
         self.abandoned = False
         """Whether its event loop has ended."""
+        self.close_queued = False
         self.owners = Owners()
         self.shared_reads = SharedReads(store)
         self.on_risk: dict[Callable[[], None], None] = {}
@@ -141,7 +142,7 @@ class Session:
     @property
     def remaining(self) -> float:
         """The seconds for which the lease lives at least."""
-        return 0.0 if self._closed or self.lost.is_set() else self._keeper.remaining
+        return 0.0 if self._closed or self.close_queued or self.lost.is_set() else self._keeper.remaining
 
     def _state(self) -> LeaseState:
         """The state of the lease, by the clock."""

@@ -122,6 +122,11 @@ class Sessions:
                 closing.create_task(session.close())
         await self.finish_undoing()
 
+    def queue_close(self) -> None:
+        """Called on the thread that closes the client, before the event loop gets the call. No new work begins from then on."""
+        for session in self._sessions.copy().values():
+            session.close_queued = True
+
     def excuse_caller(self) -> None:
         """Called by the code that closes the client, so that `close` does not wait for the blocks that this code is in."""
         self._reset_if_replaced()
