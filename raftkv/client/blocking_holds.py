@@ -267,7 +267,7 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
         Raises:
             NotHolderError: The thread holds nothing, and the call may not be meant for the hold of the other one.
         """
-        held = self._inner._to_release(current_owner())
+        held = self._inner._callers.to_release(current_owner())
         if held is None:
             return False
         was_held = not held.lost.announced
@@ -282,16 +282,16 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
         block = thread_block()
         held = None
         try:
-            self._inner._entering[block] = current_owner()
+            self._inner._callers.waiting.add(block)
             held = self.acquire()
             held._begin_block(block)
             self._blocks.enter(threading.get_ident(), (held, block))
-            del self._inner._entering[block]
+            self._inner._callers.waiting.discard(block)
         except BaseException:
             if held is not None:
                 self._blocks.discard((held, block))
                 abandon(held._inner, block)
-            self._inner._entering.pop(block, None)
+            self._inner._callers.waiting.discard(block)
             raise
         return held
 

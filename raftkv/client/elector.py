@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from inspect import isawaitable
-from math import inf
+from math import inf, isfinite
 from types import TracebackType
 from typing import Generic, Literal, Self, TypeVar
 
@@ -36,6 +36,8 @@ from raftkv.recipes.work import FOLLOW_INTERVAL_S, Block
 
 RETRY_INTERVAL_S = 1.0
 """Pause before the next campaign after an error."""
+POLLERS_WAIT_S = 10.0
+"""How long `stop` waits for pollers, unless the program has set a longer `stop_timeout`."""
 Term = TypeVar("Term", Leadership, BlockingLeadership)
 _LOG = ClientLogger("elector", quiet=False)
 
@@ -187,7 +189,7 @@ class Elector:
         """Withdraws the candidate. A leader waits for its work, and then lets the next one lead. Idempotent.
 
         A call in a `working()` block, or in a task or thread that it has started, returns at once; the key stays for the block.
-        Without a `timeout`, the call waits for readers of `is_leader` only as long as the client's timeout.
+        Without a `timeout`, the call waits for readers of `is_leader` only for 10 s, or for a longer `stop_timeout`.
 
         Raises:
             TimeoutError: The work has not left within `timeout` seconds. It resigns when it has.
@@ -198,15 +200,17 @@ class Elector:
         from_inside = any(block.running and block.encloses_caller and not block.main for block in work)
         if campaign is not None and not from_inside and asyncio.current_task() not in {campaign, self._ending}:
             async with within(seconds, lambda: f"the elector of {self.name} has not stopped"):
-                await self._wait_for(campaign, self._election._sessions.limit if seconds is None else inf)
+                await self._wait_for(campaign, has_timeout=seconds is not None)
 
-    async def _wait_for(self, campaign: "asyncio.Task[None]", pollers_timeout_s: float) -> None:
+    async def _wait_for(self, campaign: "asyncio.Task[None]", *, has_timeout: bool) -> None:
         """A poller may be an idle thread of a web server, for which a program must not wait forever before it closes the client."""
         term = self._leadership
         if term is None:
             await asyncio.wait([campaign])
             return
-        await term._work.wait(campaign, pollers_timeout_s)
+        health = self._candidacy._health
+        limits = (POLLERS_WAIT_S, term._stop_timeout_s, health.stop_timeout_s if health else 0.0)
+        await term._work.wait(campaign, inf if has_timeout else max(filter(isfinite, limits)))
         await term._work.wait(campaign, except_for=self._pollers.block)
         term._log_wait()
 
@@ -214,12 +218,13 @@ class Elector:
         self._stopping = True
         if self._campaign is None or not self._running:
             return None
-        self._campaign.cancel()
         if (term := self._leadership) is not None:
+            term._work.keep_for_threads(self._block)
+        self._campaign.cancel()
+        if term is not None:
             block = self._block
             repeat_if_dropped(self._campaign, lambda: block.task is self._campaign)
             block.cancellable = False  # a second cancellation would interrupt the callback's clean-up
-            term._work.keep_for_threads(block)
             for each in term._work:
                 if not each.main:
                     each.excuse_caller()
@@ -413,7 +418,7 @@ class BlockingElector(BlockingTwin[Elector]):
         """Withdraws the candidate. A leader waits for its work, and then lets the next one lead. Idempotent.
 
         It does not wait for `working()` blocks of the calling thread or its event loop. The key stays until they have left.
-        Without a `timeout`, it waits for readers of `is_leader` only as long as the client's timeout.
+        Without a `timeout`, it waits for readers of `is_leader` only for 10 s, or for a longer `stop_timeout`.
 
         Raises:
             TimeoutError: The work has not left within `timeout` seconds. It resigns when it has.

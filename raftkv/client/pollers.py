@@ -82,7 +82,7 @@ class _Polling(Block):
 
     def excuse_caller(self) -> None:
         for each in self._pollers.at_work():
-            if each.ident == CALLING_THREAD.get() if isinstance(each, threading.Thread) else each is asyncio.current_task():
+            if each is asyncio.current_task() if isinstance(each, asyncio.Task) else each.ident == CALLING_THREAD.get():
                 self._pollers.remove(each)
 
     def __str__(self) -> str:
@@ -96,6 +96,6 @@ def _caller() -> Poller | None:
 
 
 def _is_alive(poller: Poller) -> bool:
-    if isinstance(poller, threading.Thread):
-        return poller in threading.enumerate()
-    return not (poller.done() or poller.get_loop().is_closed())
+    if isinstance(poller, asyncio.Task):
+        return not (poller.done() or poller.get_loop().is_closed())
+    return poller in threading.enumerate()

@@ -12,11 +12,11 @@ from math import inf
 from types import TracebackType
 from typing import Any, Generic, TypeVar
 
-from raftkv.errors import LostError, NotAcquiredError, NotHolderError, RequestError, SessionExpiredError
+from raftkv.errors import LostError, NotAcquiredError, RequestError, SessionExpiredError
 from raftkv.recipes import arguments, key_names
-from raftkv.recipes.caller import ANY_THREAD
 from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.contenders import Contender
+from raftkv.recipes.dropped_cancellations import task_that_calls
 from raftkv.recipes.health import Health
 from raftkv.recipes.held import Held, describe
 from raftkv.recipes.log import ClientLogger
@@ -24,6 +24,7 @@ from raftkv.recipes.name_conflicts import OtherKind
 from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.session import LeaseOptions, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
+from raftkv.recipes.shared_locks import Callers
 from raftkv.recipes.signal import call_back
 from raftkv.recipes.trouble import Trouble
 from raftkv.recipes.waiters import (
@@ -148,10 +149,6 @@ async def delete_after(putting: "asyncio.Task[Any]", session: Session, *keys: by
                 await session.give_up_key(key, attempt)
 
 
-def _has_block(held: Held) -> bool:
-    return any(block.main and block.thread != ANY_THREAD for block in held._work)
-
-
 class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
     """Something that can be acquired and held. It can be acquired again, and by several tasks.
 
@@ -189,16 +186,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         order.
         """
         self._stop_timeout_s = arguments.optional_seconds("stop_timeout", stop_timeout)
-        self._owners: dict[AnyHeld, object] = {}
-        self._lost: dict[AnyHeld, object] = {}
-        """As `_owners`, for holds that have ended without a release. Their late release must not end a newer hold."""
-        self._losers: set[object] = set()
-        """The owners of such holds without a block, until their next call. They may still release after another caller has."""
-        self._entering: dict[Block, object] = {}
-        """The owner of each block that a thread is about to begin. Its hold already counts as having that block."""
-        self._waiting = 0
-        self._has_failed = False
-        """Whether an `acquire` has failed since the last one began."""
+        self._callers: Callers[AnyHeld] = Callers()
         self._health: Health | None = None
         self.waiting_for: WaitingFor | None = None
         """Called with the key of the client that this one waits for."""
@@ -236,6 +224,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             ClientClosedError: The client was closed during the wait.
             WaitCancelledError: `cancel` was called.
         """
+        caller = owner or task_that_calls(Acquirable.acquire)
         owner = owner or asyncio.current_task()
         identity = self._identity  # a semaphore or party returns a new one each time
         self._sessions.reject_reentry(identity, self.name, owner)
@@ -253,27 +242,22 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
                 return f"{self.name}: no health check has passed"
             return f"{NotAcquiredError(self.name)}: not acquired" if others else f"{self.name}: no response from the cluster"
 
-        self._waiting += 1
-        self._has_failed = False
-        self._losers.discard(owner)
-        self._lost = {held: each for held, each in self._lost.copy().items() if each != owner and not held._release_queued}
         try:
-            async with self._unless_cancelled(), within(seconds or None, missing):
-                held = await self._sessions.use(
-                    self._lease_options,
-                    lambda session: self._acquire_if_healthy(session, blocking=wait and seconds != 0, waiting_for=waiting_for),
-                )
-        except BaseException as error:
-            self._has_failed = True
-            if wait and isinstance(error, NotAcquiredError):
+            with self._callers.acquiring(caller):
+                async with self._unless_cancelled(), within(seconds or None, missing):
+                    held = await self._sessions.use(
+                        self._lease_options,
+                        lambda session: self._acquire_if_healthy(
+                            session, blocking=wait and seconds != 0, waiting_for=waiting_for
+                        ),
+                    )
+        except NotAcquiredError as error:
+            if wait:
                 raise TimeoutError(str(error)) from None
             raise
-        finally:
-            self._waiting -= 1
         self._sessions.add_owner(identity, owner)
         held._stop_timeout_s = inf if self._stop_timeout_s is None else self._stop_timeout_s
-        self._owners[held] = owner
-        held._over.add_done_callback(lambda _: self._on_over(held))
+        self._callers.add(held, caller)
         held.ended.add_callback(lambda: self._sessions.remove_owner(identity, owner))
         return held
 
@@ -284,50 +268,21 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             raise NotAcquiredError(self.name)
         return held
 
-    def _on_over(self, held: AnyHeld) -> None:
-        if not held._release_queued:
-            self._lost[held] = self._owners[held]
-        if not (held._release_queued or _has_block(held)):
-            losers = {*self._losers, self._owners[held]}
-            self._losers = {each for each in losers if not (isinstance(each, asyncio.Task) and each.done())}
-        del self._owners[held]
-
     async def release(self, *, owner: object = None) -> bool:
         """Releases what this task has acquired through this object. Returns whether it has ended a hold.
 
-        If the task holds nothing, this releases what another one has acquired, as after `wait_for(lock.acquire())`. So a second
+        If the task holds nothing, this releases what another one has acquired, as after `create_task(lock.acquire())`. So a second
         call may end the hold of another caller: on a shared object, use `held.release()`.
 
         Raises:
             NotHolderError: The task holds nothing, and the call may not be meant for the hold of the other one.
         """
-        held = self._to_release(owner or asyncio.current_task())
+        held = self._callers.to_release(owner or task_that_calls(Acquirable.release))
         if held is None:
             return False
         was_held = not held.lost.announced
         await held.release()
         return was_held
-
-    def _to_release(self, owner: object) -> AnyHeld | None:
-        """The hold that a `release` of this owner refers to. It may be lost. For any thread."""
-        owners = self._owners.copy() | {held: each for held, each in self._lost.copy().items() if not held._release_queued}
-        holds = sorted((held for held in owners if not held.inherited), key=lambda held: (held.ended.is_set(), -held.token))
-        has_lost = owner in self._losers
-        self._losers.discard(owner)
-        if own := [held for held in holds if owners[held] == owner]:
-            return own[0]
-        entering = self._entering.copy().values()  # before the blocks, because a thread adds its block and then leaves this
-        without_block = [held for held in holds if not (owners[held] in entering or _has_block(held))]
-        in_doubt = self._waiting or self._has_failed
-        if not holds or holds[0].ended.is_set():
-            if in_doubt and any(not (held._over.done() or held._release_queued) for held in without_block):
-                raise NotHolderError(self.name)  # an unhealthy holder keeps its key until this call
-            return next(iter(without_block), None)
-        if lost := [held for held in without_block if held.ended.is_set() and not held._release_queued]:
-            self._lost.pop(lost[0], None)  # of the two calls that are due, the later one can safely end the current hold
-        if lost or has_lost or not without_block or in_doubt:
-            raise NotHolderError(self.name)
-        return without_block[0]
 
     async def locked(self) -> bool:
         """Whether any client, including this one, holds it or waits for it, according to the cluster."""
@@ -348,7 +303,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
 
     @property
     def _holds(self) -> list[Held]:
-        return [held for held in self._owners.copy() if not (held.inherited or held.ended.announced)]
+        return [held for held in self._callers if not (held.inherited or held.ended.announced)]
 
     def __repr__(self) -> str:
         return describe(

@@ -197,6 +197,7 @@ class Held:
             try:
                 self._work.add(block)
                 if not self.remaining:  # after entering, because the event loop ends the hold and then reads the blocks
+                    self._cancel_enclosing_blocks()
                     raise self._end_error()
                 yield
                 if not self.inherited and (
@@ -254,7 +255,7 @@ class Held:
         if self._session.inherited:
             self._session.check(self.name)
         if self._stopping:
-            self._cancel_enclosing_block()
+            self._cancel_enclosing_blocks()
             raise LostError(self.name, RELEASED)
 
     def check_lost(self) -> None:
@@ -268,13 +269,13 @@ class Held:
                 self._lose(error.reason)
                 raise
         if self.lost.announced:
-            self._cancel_enclosing_block()
+            self._cancel_enclosing_blocks()
             raise LostError(self.name, self.lost_reason)
 
-    def _cancel_enclosing_block(self) -> None:
-        """Called before a check fails. In a `gather`, its error would end the block during the grace, but not the other tasks."""
-        if not self._over.done() and running_task() is not None:
-            self._work.cancel(lambda block: block.main and block.encloses_caller)
+    def _cancel_enclosing_blocks(self) -> None:
+        """Called before a LostError, on any thread. In a `gather`, it would end the block during the grace, but not the other tasks."""
+        if not self._over.done():
+            self._work.cancel(lambda block: block.encloses_caller and not block.is_caller)
 
     def __reduce__(self) -> NoReturn:
         """Fails, because a process of its own does not hold this."""

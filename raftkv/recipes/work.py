@@ -1,26 +1,24 @@
 """The work of a hold: its open `with` blocks, in tasks and threads. `held` has the contract."""
 
 import asyncio
-import gc
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from contextvars import Context, ContextVar
+from contextvars import ContextVar
 from functools import partial
 from math import inf, isinf
 from typing import Any
 from weakref import ref
 
-from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD, running_loop
-from raftkv.recipes.dropped_cancellations import repeat_if_dropped, suspended_in
+from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD, running_loop, running_task
+from raftkv.recipes.dropped_cancellations import repeat_if_dropped
 from raftkv.recipes.signal import PROCESS_ENDS
+from raftkv.recipes.thread_calls import ThreadCall, search_calls
 
 _ENCLOSING: ContextVar[tuple[ref["Block"], ...]] = ContextVar("raftkv_enclosing_blocks", default=())
 REPORT_AFTER_S = 5.0
 """After a loss, the block of a task that is still open after this time is logged."""
 FOLLOW_INTERVAL_S = 0.2
-CANCELLATION_STEPS = 16
-"""The iterations of the event loop within which a cancellation reaches the tasks of nested TaskGroups."""
 
 
 class Block:
@@ -58,7 +56,7 @@ class Block:
     @property
     def is_caller(self) -> bool:
         """Whether its own task or thread makes the current call."""
-        if (self.task is not None and self.task is asyncio.current_task()) or self.thread == ANY_THREAD:
+        if (self.task is not None and self.task is running_task()) or self.thread == ANY_THREAD:
             return True
         if self.thread is None or self.thread != CALLING_THREAD.get():
             return False
@@ -84,16 +82,16 @@ class Block:
         runner = self.task or next((each for each in threading.enumerate() if each.ident == self.thread), None)
         return f"working() in {name_of(runner) if runner else f'thread {self.thread}'}"
 
-    def cancel(self, then: Callable[["Block"], object] = bool) -> None:
-        """Cancels the task, unless that is the caller, which gets an exception instead. Calls `then` before the task runs again."""
-        if self.task is None or not self.cancellable or PROCESS_ENDS.is_set():
+    def cancel(self, first: Callable[["Block"], object] = bool, *, again: bool = True) -> None:
+        """Cancels the task, unless that is the caller, which gets an exception instead. Calls `first` just before, on its loop."""
+        if self.task is None or not self.cancellable or PROCESS_ENDS.is_set() or (self.cancellations and not again):
             return
         if self.task.get_loop() is not running_loop():
-            _call_on(self.task.get_loop(), lambda: self.cancel(then))
+            _call_on(self.task.get_loop(), partial(self.cancel, first, again=again))
         elif self.task is not asyncio.current_task():
+            first(self)
             self.cancellations += self.task.cancel()
             repeat_if_dropped(self.task, lambda: self.cancellations > 0)
-            then(self)
 
     def uncancel(self) -> bool:
         """Takes back the requests of `cancel`, and prevents further ones. Returns whether there were some, and no others."""
@@ -106,29 +104,19 @@ class Block:
         return self.task.cancelling() <= self._earlier_cancellations
 
 
-class ThreadCall(Block):
-    """A call of `asyncio.to_thread` whose task the hold has cancelled. The thread runs it in a context of its own."""
+class _AbandonedCall(Block):
+    """A call of `asyncio.to_thread` whose task the hold has cancelled."""
 
-    def __init__(self, context: Context, task: asyncio.Task[Any]) -> None:
+    def __init__(self, call: ThreadCall) -> None:
         super().__init__(None, None, main=False)
-        self.context = context
-        self._name = name_of(task)
-
-    @property
-    def is_entered(self) -> bool:
-        """Whether a thread is in the context. Only one thread at a time can enter it."""
-        try:
-            self.context.run(bool)
-        except RuntimeError:
-            return True
-        return False
+        self.call = call
 
     def __str__(self) -> str:
-        return f"a call of to_thread() in {self._name}"
+        return f"a call of to_thread() in {name_of(self.call.task)}"
 
 
 class Work:
-    """The open blocks of one hold. Threads may call `enter`, `add`, `remove` and `changed`; all else runs on the event loop."""
+    """The open blocks of one hold. Threads may call `enter`, `add`, `remove`, `changed` and `cancel`; all else runs on the event loop."""
 
     def __init__(self) -> None:
         self.declared = False
@@ -197,34 +185,33 @@ class Work:
         self._notify()
 
     def cancel(self, chosen: Callable[[Block], bool] = bool) -> None:
-        """Cancels the chosen tasks that are at work, but none twice, which would interrupt its clean-up."""
+        """Cancels the chosen tasks that are at work, but none twice, which would interrupt its clean-up. For any thread."""
         for block in self:
-            if block.busy and not (block.spared or block.cancellations) and chosen(block):
-                block.cancel(self.keep_for_threads)
+            if block.busy and not block.spared and chosen(block):
+                block.cancel(self.keep_for_threads, again=False)
 
-    def keep_for_threads(self, block: Block, steps: int = CANCELLATION_STEPS) -> None:
-        """Called after a block's task was cancelled, on its event loop. The calls in threads that this abandons become work.
+    def keep_for_threads(self, block: Block) -> None:
+        """Called just before a block's task is cancelled, on its event loop. The calls in threads that this abandons become work."""
+        task, known = block.task, dict[int, Block]()
 
-        A task waits for at least one iteration between `cancel` and its CancelledError, so a search in each iteration finds all.
-        """
-        if block not in self._blocks or not block.running:
-            return
-        known = {id(each.context) for each in self if isinstance(each, ThreadCall)}
-        for task in asyncio.all_tasks():
-            for context in gc.get_referents(*suspended_in(task)) if task.cancelling() else ():
-                if isinstance(context, Context) and id(context) not in known and ref(block) in context.get(_ENCLOSING, ()):
-                    known.add(id(context))
-                    self._blocks.append(call := ThreadCall(context, task))
-                    _call_on(self._loop, partial(self._remove_on_return, call, is_first=True))
-        if steps:
-            asyncio.get_running_loop().call_soon(self.keep_for_threads, block, steps - 1)
+        def visit(calls: list[ThreadCall]) -> bool:
+            if block not in self._blocks or not block.running or block.task is not task:
+                return False
+            for call in calls:
+                if ref(block) in call.context.get(_ENCLOSING, ()) and id(call.context) not in known:
+                    known[id(call.context)] = abandoned = _AbandonedCall(call)
+                    self._blocks.append(abandoned)
+                    _call_on(self._loop, partial(self._remove_on_return, abandoned, is_first=True))
+            return True
 
-    def _remove_on_return(self, call: ThreadCall, *, is_first: bool = False) -> None:
+        search_calls(visit)
+
+    def _remove_on_return(self, block: _AbandonedCall, *, is_first: bool = False) -> None:
         """Polls, because no event reports the return. At the first time, a thread may be about to begin the call."""
-        if is_first or call.is_entered:
-            self._loop.call_later(FOLLOW_INTERVAL_S, self._remove_on_return, call)
+        if is_first or block.call.is_running:
+            self._loop.call_later(FOLLOW_INTERVAL_S, self._remove_on_return, block)
         else:
-            self.remove(call)
+            self.remove(block)
 
     def give_up_after(self, seconds: float, chosen: Callable[[Block], bool], report: Callable[[Block], object] = bool) -> None:
         """Makes the chosen blocks overdue if they are still running then, and calls `report` for each."""
@@ -304,9 +291,9 @@ class Work:
 
 def name_of(runner: asyncio.Task[Any] | threading.Thread) -> str:
     """Names a task or thread, for people."""
-    if isinstance(runner, threading.Thread):
-        return f"thread {runner.name}"
-    return f"task {getattr(runner.get_coro(), '__qualname__', runner.get_name())}"
+    if isinstance(runner, asyncio.Task):  # gevent replaces the class Thread
+        return f"task {getattr(runner.get_coro(), '__qualname__', runner.get_name())}"
+    return f"thread {runner.name}"
 
 
 def _call_on(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:

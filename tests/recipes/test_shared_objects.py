@@ -86,7 +86,7 @@ def test_of_two_releases_for_a_lost_and_a_current_hold_of_helpers_only_the_secon
 
 
 @pytest.mark.parametrize("before", ["nothing", "block", "timed out", "lost", "lost block"])
-def test_a_task_releases_what_its_helper_has_acquired_as_with_wait_for(before):
+def test_a_task_releases_what_its_helper_has_acquired(before):
     async def scenario(cluster):
         async with client(cluster) as sessions:
             lock = Lock(sessions, "x")
@@ -108,5 +108,42 @@ def test_a_task_releases_what_its_helper_has_acquired_as_with_wait_for(before):
                 await asyncio.gather(holder, return_exceptions=True)
             await spawn(lock.acquire())
             assert [await lock.release(), await lock.locked()] == [True, False]
+
+    simulate(scenario)
+
+
+def test_a_release_after_a_failed_acquire_leaves_a_hold_that_began_later():
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            lock = Lock(sessions, "x")
+            first = await spawn(lock.acquire())
+            with pytest.raises(TimeoutError):
+                await lock.acquire(timeout=1)
+            await first.release()
+            await spawn(lock.acquire())
+            await assert_refused(lock)
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("before", ["lost", "timed out", "waiter"])
+def test_a_task_owns_what_it_acquires_through_wait_for(before):
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            lock = Lock(sessions, "x")
+            if before == "lost":
+                cluster.delete((await asyncio.wait_for(lock.acquire(), 5)).key)
+                await settle()
+            elif before == "timed out":
+                other = spawn(hold(lock))
+                await settle()
+                with pytest.raises(TimeoutError):
+                    await asyncio.wait_for(lock.acquire(), 1)
+                await cancelled(other)
+            held = await asyncio.wait_for(lock.acquire(), 5)
+            waiter = spawn(hold(lock) if before == "waiter" else settle())
+            await settle()
+            assert [await lock.release(), await held.token.verify(sessions.calls)] == [True, False]
+            await cancelled(waiter)
 
     simulate(scenario)

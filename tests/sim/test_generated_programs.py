@@ -14,9 +14,9 @@ import raftkv.client
 from raftkv.client.pollers import Pollers
 from raftkv.client.recipe_methods import RecipeMethods, WaitingKV
 from raftkv.errors import NotHolderError
-from raftkv.recipes.acquisition import Acquirable
 from raftkv.recipes.delivery import Delivery
 from raftkv.recipes.held import Held
+from raftkv.recipes.shared_locks import Callers
 from raftkv.recipes.tree_cache import TreeCache
 from raftkv.recipes.work import Block, Work
 from raftkv.testing import Cluster
@@ -137,12 +137,12 @@ def plant_ignored_readers(monkeypatch):
 
 
 def plant_unguarded_release(monkeypatch):
-    def to_release(lock, owner):
+    def to_release(callers, caller):
         return max(
-            lock._owners, key=lambda held: (lock._owners[held] == owner, not held.ended.is_set(), held.token), default=None
+            callers, key=lambda held: (callers._current[held] == caller, not held.ended.is_set(), held.token), default=None
         )
 
-    monkeypatch.setattr(Acquirable, "_to_release", to_release)
+    monkeypatch.setattr(Callers, "to_release", to_release)
 
 
 def later(seconds, *steps):
@@ -205,7 +205,7 @@ def test_a_working_block_that_is_excused_by_its_own_call_is_found(monkeypatch, e
 def test_a_failed_check_in_a_helper_that_does_not_cancel_the_block_is_found(monkeypatch):
     program = program_of("lock", in_block(step("check_in_helper", after=0.5)), later(0.3, step("request_hand_over")))
     assert found_in(program) is None
-    monkeypatch.setattr(Held, "_cancel_enclosing_block", lambda _: None)
+    monkeypatch.setattr(Held, "_cancel_enclosing_blocks", lambda _: None)
     assert found_in(program) == "work after loss"
 
 
@@ -281,12 +281,12 @@ def test_a_late_release_that_ends_the_next_hold_is_found(monkeypatch):
 
 
 def test_a_refused_release_of_a_hold_that_was_passed_on_is_found(monkeypatch):
-    def refuse(lock, _owner):
-        raise NotHolderError(lock.name)
+    def refuse(*_):
+        raise NotHolderError("x")
 
     program = program_of("lock", [step("acquire", wait_for=5), step("work", seconds=0.1), step("release")])
     assert found_in(program) is None
-    monkeypatch.setattr(Acquirable, "_to_release", refuse)
+    monkeypatch.setattr(Callers, "to_release", refuse)
     assert found_in(program) == "unexpected error"
 
 

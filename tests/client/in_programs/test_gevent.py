@@ -46,6 +46,15 @@ hubs = queue.Queue()
 client.elector(name, ttl=600, on_started_leading=lambda _: hubs.put(gevent.get_hub())).start()
 assert hubs.get() is gevent.get_hub()
 
+# A greenlet that polls keeps the key until it polls again.
+with client.elector(name + "-polled", ttl=600) as elector:
+    while not (leadership := elector.leadership):
+        time.sleep(0.01)
+    resigning = gevent.spawn(leadership.resign)
+    assert leadership.ended.wait(30) and not resigning.join(0.5) and leadership.verify()
+    assert not elector.is_leader
+    resigning.get()
+
 with gevent.Timeout(0.05, False):
     client.lock(name).acquire()
 lock = client.lock(name)

@@ -70,6 +70,7 @@ def test_a_right_release_works_whatever_the_threads_have_done_before(client, nam
         with ExitStack() as rival:
             other.submit(copy_context().run, rival.enter_context, client.lock(name)).result()
             call(releaser, use)
+        assert not call(releaser, lock.release)
         acquire_and_release()
         call("job", lose)
         acquire_and_release()

@@ -84,14 +84,25 @@ def test_the_key_goes_when_the_polling_thread_ends(cluster, client, name):
         cluster.wait_until(lambda: not client.verify(token))
 
 
-def test_stop_returns_after_the_clients_timeout_and_close_ends_the_wait(cluster, client, name, caplog):
+def test_stop_returns_beside_an_idle_reader_and_close_ends_the_wait(cluster, client, name, caplog, monkeypatch):
+    monkeypatch.setattr("raftkv.client.elector.POLLERS_WAIT_S", 0.1)
     with ThreadPoolExecutor(1, "page") as pool:
-        with cluster.client(timeout=2) as own:
+        with cluster.client(timeout=30) as own:
             with own.elector(name, ttl=600) as elector:
                 token = token_of(cluster, elector)
                 assert pool.submit(lambda: elector.is_leader).result()
             assert client.verify(token)
             assert "keeps its key for the next read of is_leader in thread page_0 (a status page" in caplog.text
+        assert not client.verify(token)
+
+
+def test_stop_waits_for_a_polling_job_up_to_a_longer_stop_timeout(cluster, client, name, monkeypatch):
+    monkeypatch.setattr("raftkv.client.elector.POLLERS_WAIT_S", 0)
+    with ThreadPoolExecutor(1) as pool, client.elector(name, stop_timeout=600) as elector:
+        token = token_of(cluster, elector)
+        leadership = pool.submit(lambda: elector.leadership).result()
+        pool.submit(lambda: leadership.ended.wait(30) and time.sleep(0.3) is None and elector.is_leader)
+        elector.stop()
         assert not client.verify(token)
 
 
@@ -130,13 +141,14 @@ async def test_the_key_stays_for_a_polling_task_but_not_for_one_that_has_ended(c
 @pytest.mark.parametrize("end", ["return", "await elector.stop()"])
 def test_a_program_that_closes_nothing_ends_beside_an_idle_reader(cluster, client, name, end):
     run(f"""
-        import asyncio, logging
+        import asyncio, logging, raftkv.client.elector
         from raftkv.client import Client
 
         logging.disable(logging.WARNING)
+        raftkv.client.elector.POLLERS_WAIT_S = 0.1
 
         async def main():
-            elector = Client({cluster.endpoints}, timeout=2).elector("{name}", ttl=600)
+            elector = Client({cluster.endpoints}, timeout=30).elector("{name}", ttl=600)
             await elector.start()
             while not await asyncio.to_thread(lambda: elector.is_leader):
                 await asyncio.sleep(0.01)

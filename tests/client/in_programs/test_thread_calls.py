@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, suppress
 
@@ -9,6 +10,7 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.errors import LostError
+from raftkv.recipes import thread_calls
 from raftkv.recipes.key_names import HAND_OVER
 from tests.recipes.memory_cluster import spawn
 
@@ -118,6 +120,62 @@ async def test_each_planned_end_of_an_elector_waits_for_the_thread(own, client, 
         ending = spawn(ends[end]())
         await assert_key_stays_for(job, leader, client)
         await ending
+
+
+def check_in_thread(held):
+    while True:
+        held.check()
+        time.sleep(0.01)
+
+
+def work_in_thread(held):
+    while True:
+        with held.working():
+            time.sleep(0.01)
+
+
+async def in_group(*calls):
+    async with asyncio.TaskGroup() as group:
+        for call in calls:
+            group.create_task(call)
+
+
+@pytest.mark.parametrize("block", ["main", "working"])
+@pytest.mark.parametrize("together", [asyncio.gather, in_group])
+@pytest.mark.parametrize("notices", [check_in_thread, work_in_thread])
+async def test_a_thread_that_notices_the_end_leaves_no_sibling_beside_the_successor(
+    own, client, name, job, *, notices, together, block
+):
+    held = await own.lock(name).acquire()
+
+    async def work():
+        calls = asyncio.to_thread(notices, held), asyncio.to_thread(job), asyncio.wait_for(sibling, 60)
+        if block == "main":
+            async with held:
+                await together(*calls)
+        else:
+            with held.working():
+                await together(*calls)
+
+    sibling, working = spawn(asyncio.sleep(60)), spawn(work())
+    await until(job.began.is_set)
+    await own.put(held.key + HAND_OVER, "")
+    await until(sibling.done)
+    await asyncio.sleep(0.6)
+    assert client.verify(held.token)
+    job.may_end.set()
+    await until(lambda: not client.verify(held.token))
+    await asyncio.gather(working, return_exceptions=True)
+
+
+async def test_many_holds_that_end_together_share_the_search_for_threads(own, name, monkeypatch):
+    searches, search = [], thread_calls._search
+    monkeypatch.setattr(thread_calls, "_search", lambda loop: searches.append(search(loop)))
+    electors = [own.elector(f"{name}{number}", on_started_leading=lambda _: asyncio.sleep(60)) for number in range(50)]
+    await asyncio.gather(*(each.start() for each in electors))
+    await until(lambda: all(each.status.is_leader for each in electors))
+    await asyncio.gather(*(each.stop() for each in electors))
+    assert 0 < len(searches) <= thread_calls.CANCELLATION_STEPS + 1
 
 
 async def test_stop_timeout_ends_the_wait_for_the_thread_and_names_it(own, name, job, caplog):

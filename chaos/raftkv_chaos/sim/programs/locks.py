@@ -33,7 +33,7 @@ class Attempt:
     hold: Hold | None = None
     began: float = 0.0
     is_direct: bool = True
-    """False under `wait_for`, whose own task becomes the owner of the hold."""
+    """False under `wait_for`, whose own task may get the hold before the caller does."""
     failed_at: float = inf
     waits: bool = True
     """False if it competes only at times, as an elector does."""
@@ -129,6 +129,13 @@ class LockModel(HoldModel):
         began = max(each.began for each in attempts if each.failed_at > each.began)  # a call that fails at once may not count
         return None if waiting or lost or failed_at >= began else False
 
+    def _has_failed(self, task: Task, tried: list[Attempt]) -> bool:
+        """Whether the task's last call of the object was an `acquire` that has failed."""
+        if not tried or tried[-1].failed_at == inf:
+            return False
+        releases = (each for each in self.calls_of("release") if each.task is task and each.target is tried[-1].source)
+        return not any(each.began >= tried[-1].failed_at for each in releases)
+
     def _awaits_release(self, hold: Hold) -> bool:
         """Whether it was lost, and the program would still release it through its object."""
         return hold.lost_at < inf and not (hold.in_block or hold.is_released)
@@ -138,7 +145,7 @@ class LockModel(HoldModel):
         since = self.runtime.now() - self.runtime.settle_s
         holds = [each.hold for each in attempts if each.hold and each.hold.ended_at >= since]
         holds.sort(key=lambda hold: (self.is_live(hold), hold.ended_at == inf, hold.held.token), reverse=True)
-        own = [hold for hold in holds if any(each.hold is hold and each.task is task and each.is_direct for each in attempts)]
+        own = [hold for hold in holds if any(each.hold is hold and each.task is task for each in attempts)]
         free = [hold for hold in holds if not hold.in_block and self.is_live(hold)]
         if own and not self.runtime.blocking and self.is_at_work(own[0]):
             self.expect_release(task, own[0])
@@ -147,13 +154,13 @@ class LockModel(HoldModel):
             for hold in own + free:
                 self.expect_release(task, hold)
             return None, None
-        tried = [each for each in attempts if each.task is task and each.is_direct]
+        tried = [each for each in attempts if each.task is task]
         if tried and tried[-1].hold and self._awaits_release(tried[-1].hold):  # a late release ends no other hold
             self.expect_release(task, tried[-1].hold)
             return None, None
         if not any(map(self.is_live, holds)):
             return None, None if holds or self.waiting() else False
-        refused = all(hold.body_runs for hold in holds) or self._refusal(attempts)
+        refused = all(hold.body_runs for hold in holds) or self._has_failed(task, tried) or self._refusal(attempts)
         if refused:
             return None, None if any(each.hold and self.is_lost(each.hold) for each in tried) else True
         for hold in free[:1]:

@@ -1,0 +1,58 @@
+"""Finds the calls of `asyncio.to_thread` that a cancellation abandons. Their threads continue, and asyncio keeps no record of them.
+
+`to_thread` runs its function in a copy of the caller's context, which is a variable of the suspended task. Only one thread at a time
+can enter a context, so that shows whether the call still runs.
+"""
+
+import asyncio
+import gc
+from collections.abc import Callable
+from contextvars import Context
+from typing import Any, NamedTuple
+
+from raftkv.recipes.dropped_cancellations import suspended_in
+
+CANCELLATION_STEPS = 16
+"""The iterations of the event loop within which a cancellation reaches the tasks of nested TaskGroups."""
+
+
+class ThreadCall(NamedTuple):
+    """A call, and the cancelled task that has made it."""
+
+    context: Context
+    task: asyncio.Task[Any]
+
+    @property
+    def is_running(self) -> bool:
+        """False also before a thread has begun it."""
+        try:
+            self.context.run(bool)
+        except RuntimeError:
+            return True
+        return False
+
+
+Visitor = Callable[[list[ThreadCall]], bool]
+"""Gets the calls of all cancelled tasks, and returns whether it needs a further search."""
+_VISITORS: dict[asyncio.AbstractEventLoop, dict[Visitor, int]] = {}
+
+
+def search_calls(visit: Visitor, steps: int = CANCELLATION_STEPS) -> None:
+    """Call it just before `task.cancel()`. All visitors of an event loop share one search in each of its iterations.
+
+    That misses no call, because a task waits for an iteration between `cancel` and its CancelledError.
+    """
+    loop = asyncio.get_running_loop()
+    if loop not in _VISITORS:
+        loop.call_soon(_search, loop)
+    _VISITORS.setdefault(loop, {})[visit] = steps
+
+
+def _search(loop: asyncio.AbstractEventLoop) -> None:
+    cancelled = (task for task in asyncio.all_tasks(loop) if task.cancelling())
+    calls = [
+        ThreadCall(each, task) for task in cancelled for each in gc.get_referents(*suspended_in(task)) if type(each) is Context
+    ]
+    for visit, steps in _VISITORS.pop(loop).items():
+        if visit(calls) and steps:
+            search_calls(visit, steps - 1)
