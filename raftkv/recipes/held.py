@@ -273,9 +273,12 @@ class Held:
             raise LostError(self.name, self.lost_reason)
 
     def _cancel_enclosing_blocks(self) -> None:
-        """Called before a LostError, on any thread. In a `gather`, it would end the block during the grace, but not the other tasks."""
+        """Called before a LostError, on any thread. In a `gather`, it would end the block during the grace, but not the other tasks.
+
+        Any caller may work for the main block, because `run_in_executor` passes on no context.
+        """
         if not self._over.done():
-            self._work.cancel(lambda block: block.encloses_caller and not block.is_caller)
+            self._work.cancel(lambda block: (block.main or block.encloses_caller) and not block.is_caller)
 
     def __reduce__(self) -> NoReturn:
         """Fails, because a process of its own does not hold this."""

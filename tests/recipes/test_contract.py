@@ -251,6 +251,24 @@ def test_a_failed_check_cancels_the_other_tasks_of_its_gather():
     simulate(scenario)
 
 
+def test_workers_that_stop_on_ended_keep_the_grace():
+    async def work(held, seconds):
+        while not held.ended.is_set():
+            await piece(held, seconds)
+
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            saved = []
+            with pytest.raises(LostError):  # noqa: PT012
+                async with Lock(sessions, "x") as held:
+                    cluster.txn(txn([], [put(held.key + HAND_OVER, b"")]))
+                    await asyncio.gather(work(held, 0.1), work(held, 2.3))
+                    saved.append(await held.txn(success=[put(b"offset", b"7")]))
+            assert saved
+
+    simulate(scenario)
+
+
 def test_a_failed_check_cancels_no_work_that_its_block_does_not_await():
     async def checks(held):
         await held.ended.wait()

@@ -134,22 +134,28 @@ def work_in_thread(held):
             time.sleep(0.01)
 
 
+async def in_executor(*call):
+    await asyncio.get_running_loop().run_in_executor(None, *call)
+
+
 async def in_group(*calls):
     async with asyncio.TaskGroup() as group:
         for call in calls:
             group.create_task(call)
 
 
-@pytest.mark.parametrize("block", ["main", "working"])
+@pytest.mark.parametrize(
+    ("block", "start"), [("main", asyncio.to_thread), ("main", in_executor), ("working", asyncio.to_thread)]
+)
 @pytest.mark.parametrize("together", [asyncio.gather, in_group])
 @pytest.mark.parametrize("notices", [check_in_thread, work_in_thread])
 async def test_a_thread_that_notices_the_end_leaves_no_sibling_beside_the_successor(
-    own, client, name, job, *, notices, together, block
+    own, client, name, job, *, notices, together, block, start
 ):
     held = await own.lock(name).acquire()
 
     async def work():
-        calls = asyncio.to_thread(notices, held), asyncio.to_thread(job), asyncio.wait_for(sibling, 60)
+        calls = start(notices, held), asyncio.to_thread(job), asyncio.wait_for(sibling, 60)
         if block == "main":
             async with held:
                 await together(*calls)

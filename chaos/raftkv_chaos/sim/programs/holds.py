@@ -70,7 +70,7 @@ class Hold:
     """The kind of its health check."""
     may_be_unhealthy: bool = False
     failed_check: bool = False
-    """Whether `check()` has raised an error in a task that the body may have started."""
+    """Whether `check()`, `working()` or the like has raised an error in another task than that of the body."""
     pieces: dict[Task, bool] = field(default_factory=dict)
     """The tasks in `working()`, and whether each has ended the hold itself."""
     readers: list[Task] = field(default_factory=list)
@@ -313,7 +313,7 @@ class HoldModel(Model):
             return await self.call(task, hold.held, method, *args, raises=(LostError,))
         except LostError:
             hold.task_knows |= hold.task is task
-            hold.failed_check |= task not in self.tasks  # the callback of an elector
+            hold.failed_check |= task is not hold.task or task not in self.tasks  # also the callback of an elector
             if self.calm and not hold.may_end:
                 self.report("lost for nothing", f"{method} of {hold.held!r} raises LostError")
             raise

@@ -234,6 +234,7 @@ class LockModel(HoldModel):
                     task, hold, seconds, clean_up, partial(self.end, task, hold, "release") if releases else None
                 )
         except LostError:
+            hold.failed_check |= not was_live and task is not hold.task
             if self.is_live(hold):
                 self.report("needless error", f"working() raises LostError during {hold.held!r}")
 
