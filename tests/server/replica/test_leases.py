@@ -81,6 +81,22 @@ def test_a_lease_ends_with_the_connection_that_it_is_bound_to() -> None:
     simulate(scenario)
 
 
+@pytest.mark.parametrize("count", [1, 3])
+def test_the_first_lease_of_a_new_leader_ends_with_its_connection(count) -> None:
+    async def scenario(cluster: ReplicaCluster) -> None:
+        leases = Leases(cluster)
+        while not (leader := next((node for node in cluster.nodes.values() if node.replica.is_leader), None)):  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+        await leases.grant(leader, 7, 10)
+        client = BoundClient(leases, 7)
+        await client.connect(leader)
+        client.die()
+        died = now()
+        assert 0.5 <= await leases.expiry(7, [leader]) - died <= 0.7
+
+    simulate(scenario, count=count)
+
+
 def test_a_lease_ends_with_its_connection_although_a_keepalive_waits_for_a_quorum() -> None:
     async def scenario(cluster: ReplicaCluster) -> None:
         leases = Leases(cluster)
