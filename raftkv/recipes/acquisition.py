@@ -243,7 +243,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             return f"{NotAcquiredError(self.name)}: not acquired" if others else f"{self.name}: no response from the cluster"
 
         try:
-            with self._callers.acquiring(caller):
+            with self._callers.acquiring():
                 async with self._unless_cancelled(), within(seconds or None, missing):
                     held = await self._sessions.use(
                         self._lease_options,

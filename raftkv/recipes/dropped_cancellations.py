@@ -1,4 +1,4 @@
-"""Repeats a cancellation that `asyncio.wait_for` has dropped.
+"""Repeats a cancellation that `asyncio.wait_for` has dropped, and finds the task that waits in it.
 
 In Python 3.11, `wait_for` returns the result of a call that has ended before the cancelled task runs again. A loop over calls that
 need no waiting, such as `wait_for(queue.get(), 1)` on a full queue, therefore ignores most cancellations, and would work after a loss.

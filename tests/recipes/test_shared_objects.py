@@ -59,53 +59,25 @@ def test_a_release_for_another_task_is_refused_in_doubt_and_the_hold_releases_it
     simulate(scenario)
 
 
-def test_a_late_release_of_a_lost_hold_ends_only_that_one():
+def test_a_late_release_of_a_lost_hold_leaves_the_next_one():
     async def scenario(cluster):
         async with client(cluster) as sessions:
             lock = Lock(sessions, "x")
             cluster.delete((await lock.acquire()).key)
             await settle()
-            held = await spawn(lock.acquire())
             assert not await lock.release()
-            assert await held.verify()
-
-    simulate(scenario)
-
-
-def test_of_two_releases_for_a_lost_and_a_current_hold_of_helpers_only_the_second_ends_the_current_one():
-    async def scenario(cluster):
-        async with client(cluster) as sessions:
-            lock = Lock(sessions, "x")
-            cluster.delete((await spawn(lock.acquire())).key)
-            await settle()
             await spawn(lock.acquire())
             await assert_refused(lock)
-            assert [await lock.release(), await lock.locked()] == [True, False]
+            await assert_refused(lock)
 
     simulate(scenario)
 
 
-@pytest.mark.parametrize("before", ["nothing", "block", "timed out", "lost", "lost block"])
-def test_a_task_releases_what_its_helper_has_acquired(before):
+def test_a_task_releases_what_its_helper_has_acquired():
     async def scenario(cluster):
         async with client(cluster) as sessions:
-            lock = Lock(sessions, "x")
-            if before == "block":
-                async with lock:
-                    pass
-            elif before == "timed out":
-                async with Lock(sessions, "x"):
-                    await time_out(lock)
-                    assert not await lock.release()
-            elif before == "lost":
-                cluster.delete((await spawn(lock.acquire())).key)
-                await settle()
-                assert not await lock.release()
-            elif before == "lost block":
-                holder = spawn(hold(lock))
-                await settle()
-                cluster.delete(*cluster.keys())
-                await asyncio.gather(holder, return_exceptions=True)
+            async with (lock := Lock(sessions, "x")):
+                pass
             await spawn(lock.acquire())
             assert [await lock.release(), await lock.locked()] == [True, False]
 

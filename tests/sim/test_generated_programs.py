@@ -139,7 +139,7 @@ def plant_ignored_readers(monkeypatch):
 def plant_unguarded_release(monkeypatch):
     def to_release(callers, caller):
         return max(
-            callers, key=lambda held: (callers._current[held] == caller, not held.ended.is_set(), held.token), default=None
+            callers, key=lambda held: (callers._holds[held] == caller, not held.ended.is_set(), held.token), default=None
         )
 
     monkeypatch.setattr(Callers, "to_release", to_release)

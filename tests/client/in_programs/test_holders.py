@@ -21,7 +21,7 @@ def test_a_thread_that_has_lost_or_timed_out_does_not_release_for_another(client
         client.delete(lost.key)
         assert lost.lost.wait(30)
         with lock as held:
-            assert not thread.submit(lock.release).result()
+            assert isinstance(thread.submit(lock.release).exception(), NotHolderError)
             assert isinstance(thread.submit(lock.acquire, timeout=0).exception(), TimeoutError)
             assert isinstance(thread.submit(lock.release).exception(), NotHolderError)
             assert held.verify()
@@ -44,7 +44,7 @@ def test_threads_may_release_for_each_other(client, name):
 
 @pytest.mark.parametrize("releaser", ["job", "main"])
 @pytest.mark.parametrize("acquirer", ["job", "other job", "main"])
-def test_a_right_release_works_whatever_the_threads_have_done_before(client, name, acquirer, releaser):
+def test_the_release_of_a_hold_works_whatever_the_threads_have_done_before(client, name, acquirer, releaser):
     lock = client.lock(name)
 
     def use():
@@ -61,8 +61,8 @@ def test_a_right_release_works_whatever_the_threads_have_done_before(client, nam
             return function() if caller == "main" else (one if caller == "job" else other).submit(function).result()
 
         def acquire_and_release():
-            call(acquirer, lock.acquire)
-            assert call(releaser, lock.release)
+            held = call(acquirer, lock.acquire)
+            call(releaser, lock.release if acquirer == releaser else held.release)
             assert not lock.locked()
 
         call(releaser, use)
@@ -70,7 +70,6 @@ def test_a_right_release_works_whatever_the_threads_have_done_before(client, nam
         with ExitStack() as rival:
             other.submit(copy_context().run, rival.enter_context, client.lock(name)).result()
             call(releaser, use)
-        assert not call(releaser, lock.release)
         acquire_and_release()
         call("job", lose)
         acquire_and_release()
@@ -187,7 +186,7 @@ async def test_a_late_release_through_to_thread_leaves_the_hold_of_another_task(
     with pytest.raises(NotHolderError):
         await asyncio.to_thread(lock.release)
     assert held.verify()
-    assert await asyncio.to_thread(lock.release)
+    held.release()
 
 
 def test_close_leaves_the_key_of_a_thread_until_its_block_ends(cluster, client, name):

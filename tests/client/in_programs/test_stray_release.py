@@ -1,5 +1,6 @@
 """A `release()` of a caller without a hold exposes no work of the callers with which it shares the object."""
 
+import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -51,3 +52,15 @@ def test_a_release_between_the_acquisition_and_the_block_of_a_thread_is_refused(
     monkeypatch.setattr(lock, "acquire", acquire_and_meet_a_release)
     with lock as held:
         assert held.verify()
+
+
+async def test_a_release_after_a_failed_acquire_through_to_thread_leaves_a_later_hold(client, name):
+    lock = client.lock(name)
+    with lock, pytest.raises(TimeoutError):
+        await asyncio.to_thread(lock.acquire, timeout=0)
+    held = await asyncio.to_thread(lock.acquire)
+    with pytest.raises(NotHolderError):
+        await asyncio.to_thread(lock.release)
+    assert held.verify()
+    await asyncio.to_thread(held.release)
+    assert not lock.locked()

@@ -61,8 +61,6 @@ class Hold:
     """Whether its own task has ended it, or has got a LostError for it."""
     may_end: bool = False
     """Whether a call was meant to end it."""
-    is_released: bool = False
-    """Whether a call may have released it."""
     must_end: bool = False
     withdrawn: bool = False
     """Whether an operator has withdrawn a request for a hand-over."""
@@ -327,7 +325,7 @@ class HoldModel(Model):
 
     def expect_release(self, task: Task, hold: Hold) -> None:
         """Called before a call of this task that may release the hold."""
-        hold.may_end = hold.is_released = True
+        hold.may_end = True
         hold.task_knows |= hold.task is task
         hold.released_itself |= hold.task is task and hold.body_runs
 
@@ -370,7 +368,7 @@ class HoldModel(Model):
         """
         if (hold := self.find(task, "own")) is None:
             return
-        hold.may_end = hold.is_released = True
+        hold.may_end = True
         self.calls.append(Call(task, hold.held, "release", self.runtime.now(), self.runtime.now()))
         self.note(task, f"a helper releases {hold.held!r}")
         if self.runtime.blocking:

@@ -116,29 +116,14 @@ class LockModel(HoldModel):
     def _refusal(self, attempts: list[Attempt]) -> bool | None:
         """Whether the history of an object forbids the release of another caller's hold.
 
-        None: that depends on the order of events at the same time, or on which calls were meant for a lost hold.
+        None: that depends on the order of events at the same time.
         """
-        failed_at = max((each.failed_at for each in attempts if each.failed_at < inf), default=-inf)
-        waiting = [each for each in self.waiting() if each in attempts]
-        lost = [each.hold for each in attempts if each.hold and each.hold.lost_at < inf]
-        if failed_at > max(each.began for each in attempts) or any(each.began < self.runtime.now() for each in waiting):
-            return True
-        releases = [each.began for each in self.calls_of("release") if each.target is attempts[0].source]
-        if any(self._awaits_release(hold) and max(releases, default=-inf) < hold.lost_at < self.runtime.now() for hold in lost):
-            return True
-        began = max(each.began for each in attempts if each.failed_at > each.began)  # a call that fails at once may not count
-        return None if waiting or lost or failed_at >= began else False
-
-    def _has_failed(self, task: Task, tried: list[Attempt]) -> bool:
-        """Whether the task's last call of the object was an `acquire` that has failed."""
-        if not tried or tried[-1].failed_at == inf:
-            return False
-        releases = (each for each in self.calls_of("release") if each.task is task and each.target is tried[-1].source)
-        return not any(each.began >= tried[-1].failed_at for each in releases)
-
-    def _awaits_release(self, hold: Hold) -> bool:
-        """Whether it was lost, and the program would still release it through its object."""
-        return hold.lost_at < inf and not (hold.in_block or hold.is_released)
+        times = [each.failed_at for each in attempts] + [each.began for each in self.waiting() if each in attempts]
+        times += [each.hold.lost_at for each in attempts if each.hold]
+        may_not_count = {each.failed_at for each in attempts if each.failed_at == each.began}  # as with HeldAlreadyError
+        if any(time < inf and time not in may_not_count for time in times):
+            return True if min(times) < self.runtime.now() or any(each.failed_at < inf for each in attempts) else None
+        return None if may_not_count else False
 
     def _expect_release_of_object(self, task: Task, attempts: list[Attempt]) -> tuple[Hold | None, bool | None]:
         """Returns the hold that the call must end, if that is certain, and whether it must raise NotHolderError; None: it may."""
@@ -155,12 +140,9 @@ class LockModel(HoldModel):
                 self.expect_release(task, hold)
             return None, None
         tried = [each for each in attempts if each.task is task]
-        if tried and tried[-1].hold and self._awaits_release(tried[-1].hold):  # a late release ends no other hold
-            self.expect_release(task, tried[-1].hold)
-            return None, None
         if not any(map(self.is_live, holds)):
             return None, None if holds or self.waiting() else False
-        refused = all(hold.body_runs for hold in holds) or self._has_failed(task, tried) or self._refusal(attempts)
+        refused = all(hold.body_runs for hold in holds) or self._refusal(attempts)
         if refused:
             return None, None if any(each.hold and self.is_lost(each.hold) for each in tried) else True
         for hold in free[:1]:
