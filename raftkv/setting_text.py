@@ -39,8 +39,13 @@ def clean_text(text: str) -> str:
 
 
 def is_printable(text: str) -> bool:
-    """As `str.isprintable`, but accepts zero-width joiners."""
-    return all(each.isprintable() or each in _JOINERS for each in text)
+    """As `str.isprintable`, but accepts zero-width joiners in words."""
+    return all(each.isprintable() or each in _JOINERS for each in text) and not has_stray_joiner(text)
+
+
+def has_stray_joiner(text: str) -> bool:
+    """Whether a joiner is outside a word, where it would make blanks, quotes or `~` part of the value."""
+    return re.search(rf"(^|[\s\"'\u201d\u2019~{_MARKS}])[{_JOINERS}]", text) is not None
 
 
 def without_zero_width(text: str) -> str:

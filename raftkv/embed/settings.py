@@ -18,7 +18,7 @@ from raftkv.embed.member import check_certificate, check_members
 from raftkv.embed.secret import check_secret
 from raftkv.errors import ConfigError
 from raftkv.file_times import refresh, refresh_tree
-from raftkv.setting_text import misplaced_data
+from raftkv.setting_text import has_stray_joiner, misplaced_data
 
 OPTIONS = tuple(EMBED_OPTIONS)
 SECRET = "RAFTKV_EMBED_SECRET"  # noqa: S105 (its name)
@@ -91,6 +91,8 @@ def embed_settings(job: str, access: Access, given: Mapping[str, Any], label: Ca
     port, tls = options["embed_peer_port"], access.tls
     check_members(members, port, secure=secure)
     for name in ("embed_dir", "embed_checkpoint_list"):
+        if has_stray_joiner(options.text(name)):
+            raise ConfigError(f"{label(name)}: {options.text(name)!r} has zero-width characters: remove them")
         if problem := misplaced_data(_absolute(options.text(name))):
             raise ConfigError(f"{label(name)}: {problem}")
     return EmbedSettings(

@@ -79,6 +79,10 @@ def test_a_file_is_read_as_it_was_saved(tmp_path: Path, text: str, change) -> No
     assert read(tmp_path / "node", change(text)).max_txn_ops == 7
 
 
+def test_comments_may_have_no_break_spaces(tmp_path):
+    assert read(tmp_path / "node.yaml", "# Attention\xa0!\nname: a  # 5\xa0GB\n").name == "a"
+
+
 def test_yaml_may_be_utf_16_as_in_etcd_and_toml_may_not(tmp_path):
     assert read(tmp_path / "NODE.YML", "name: Müller".encode("utf-16")).name == "Müller"
     with pytest.raises(ConfigError, match="save the file as UTF-8"):
@@ -98,7 +102,10 @@ def test_yaml_may_be_utf_16_as_in_etcd_and_toml_may_not(tmp_path):
         ("name: a\n".encode("utf-32"), "save the file as UTF-8"),
         ("name:\xa0a\nmax-txn-ops:\xa07\n", "replace the file's no-break spaces"),
         ("client-transport-security:\n\xa0\xa0cert-file: a\n", r"unknown setting '\xa0\xa0cert-file'"),
-        ("name: a\xa0b\n", r"'a\xa0b' has characters that cannot be printed"),
+        ("name: a\xa0b\n", r"name is 'a\xa0b'; replace the file's no-break spaces"),
+        ("data-dir: \xa0# default\n", r"data-dir is '\xa0# default'; replace the file's no-break spaces"),
+        ("data-dir: \xa0~\n", "replace the file's no-break spaces"),
+        ("data-dir: null\xa0\n", "replace the file's no-break spaces"),
         (" \n", "is empty"),
         ("\n".encode("utf-8-sig"), "is empty"),
         ("\n".encode("utf-16"), "is empty"),

@@ -32,6 +32,21 @@ def test_other_invisible_characters_inside_a_name_are_shown():
         config_of("--name=a\N{ZERO WIDTH SPACE}b")
 
 
+@pytest.mark.parametrize(
+    "text", ['"data"@', "@'data'", "\u201cdata\u201d@", "data @", "@ data", "@", "@~/data", "~@/data", '"@"']
+)
+def test_a_joiner_that_hides_quotes_blanks_or_the_home_directory_is_refused(text):
+    text = text.replace("@", "\N{ZERO WIDTH NON-JOINER}")
+    with pytest.raises(ConfigError, match=r"--data-dir: .*\\u200c.* remove them"):
+        config_of(f"--data-dir={text}")
+    with pytest.raises(ConfigError, match=r"embed_checkpoint_list: .*\\u200c.* remove them"):
+        embed_settings("job", Access(), {"embed": "true", "embed_checkpoint_list": text}, str)
+
+
+def test_a_quoted_name_keeps_its_joiners():
+    assert config_of(f'--data-dir= "{JOINED}\u200d"\r').data_dir == Path(f"{JOINED}\u200d")
+
+
 @pytest.mark.parametrize("prepared", [False, True], ids=["no directory", "an empty directory"])
 @pytest.mark.parametrize("flag", ["--name={}", "--data-dir={}.raftkv", "--data-dir=~/{}.raftkv"])
 def test_a_member_does_not_start_empty_beside_the_directory_without_joiners(tmp_path, flag, prepared):

@@ -13,6 +13,8 @@ from raftkv.errors import ConfigError
         ("https://node1", ServerAddress("node1", 2379, tls=True)),
         ("http://10.0.0.1:80/", ServerAddress("10.0.0.1", 80)),
         ("[::1]:2379", ServerAddress("::1", 2379)),
+        ("http://[127.0.0.1]:2379", ServerAddress("127.0.0.1", 2379)),
+        ("[node1]:2379", ServerAddress("node1", 2379)),
     ],
 )
 def test_endpoint_is_read_as_users_write_it(text: str, expected: ServerAddress) -> None:

@@ -166,6 +166,8 @@ def _settings(document: Any, path: Path) -> Iterator[tuple[str, str]]:
         elif isinstance(value, Mapping) and name != "initial-cluster":
             raise ConfigError(f"{path}: {key} must be one value or a list; if it is a heading, remove it and keep its settings")
         elif text := ",".join(_items(value, name, path)):
+            if "\N{NO-BREAK SPACE}" in text:  # YAML takes it for text, so a comment or a null after it would be the value
+                raise ConfigError(f"{path}: {key} is {text!r}")
             yield name, text
 
 

@@ -110,12 +110,14 @@ def parse_endpoint(text: str, *, tls: bool) -> ServerAddress:
 def _parse_host(text: str, host: str, port: str) -> str:
     if not host and port:
         return "localhost"  # as Go programs read :2379
-    if host.startswith("[") and _is_ipv6(host[1:-1]):
-        address, percent, zone = host[1:-1].partition("%")
+    if host.startswith("[") and host.endswith("]"):  # etcdctl accepts brackets around any host
+        host = host[1:-1]
+    if address_family(host):
+        address, percent, zone = host.partition("%")
         return address.lower() + percent + zone
     if host.isdigit():
         _reject(text, "the host is missing", f"HOST:{host}")
-    if not _HOST.fullmatch(host) or (host.replace(".", "").isdigit() and not _is_ipv4(host)):
+    if not _HOST.fullmatch(host) or host.replace(".", "").isdigit():
         _reject(text, f"{host!r} is neither a host name nor an IP address" if host else "the host is missing", "HOST:PORT")
     return host.lower()
 
@@ -147,14 +149,6 @@ def peer_of(connection: socket.socket) -> tuple[int, Any] | None:
         return connection.family, connection.getpeername()
     except OSError:
         return None
-
-
-def _is_ipv6(text: str) -> bool:
-    return address_family(text) is socket.AF_INET6
-
-
-def _is_ipv4(text: str) -> bool:
-    return address_family(text) is socket.AF_INET
 
 
 def _reject(text: str, why: str, write: str) -> NoReturn:
