@@ -1,30 +1,35 @@
-"""The directory of `snapshot backup`: the names of its files, and which of them are deleted."""
+"""The directory of `snapshot backup`: the names of its files, and which of them are deleted.
 
+raftkv-TIME.snapshot          a backup; the oldest ones are deleted
+raftkv-TIME.snapshot.keep     exempts that backup from deletion
+raftkv-TIME.snapshot.stale    the newest download that no quorum has confirmed
+"""
+
+import time
 from collections.abc import Sequence
-from datetime import datetime, timedelta
+from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
 
+from raftkv.atomic_file import replace_file
 from raftkv.errors import SnapshotFileError
 from raftkv_cli.files import delete_abandoned_parts
 
+STALE = ".stale"
+_KEEP = ".keep"
 _NAMES = "raftkv-[0-9]*Z.snapshot"
 
 
-def backup_name(directory: Path, time: datetime) -> Path:
-    """`time` is in UTC, so the names sort by age."""
-    return directory / f"raftkv-{time:%Y%m%dT%H%M%SZ}.snapshot"
+def backup_name(directory: Path) -> Path:
+    """An unused name with the time in UTC, so that the names sort by age. May wait for the next second."""
+    while (file := directory / f"raftkv-{datetime.now(UTC):%Y%m%dT%H%M%SZ}.snapshot").exists():
+        time.sleep(0.1)
+    return file
 
 
-def unused_backup_name(directory: Path, time: datetime) -> Path:
-    """For a backup that must not replace another one of the same second."""
-    while backup_name(directory, time).exists():
-        time += timedelta(seconds=1)
-    return backup_name(directory, time)
-
-
-def list_backups(directory: Path) -> list[Path]:
-    """The newest first."""
-    return sorted(directory.glob(_NAMES), reverse=True)
+def list_backups(directory: Path, suffix: str = "") -> list[Path]:
+    """Those that may be deleted, the newest first."""
+    return sorted((file for file in directory.glob(_NAMES + suffix) if not _keep_mark(file).exists()), reverse=True)
 
 
 def delete_leftovers(directory: Path) -> None:
@@ -32,20 +37,23 @@ def delete_leftovers(directory: Path) -> None:
     delete_abandoned_parts(directory, _NAMES)
 
 
-def without_highest_revision(expired: Sequence[Path], kept: Sequence[Path]) -> list[Path]:
-    """The expired backups, without the intact one that has a higher revision than all kept ones. Reads whole files."""
-    revisions = {file: _revision(file) for file in expired}
-    best = max(expired, key=revisions.__getitem__, default=None)
-    if best is None or any(_revision(file) >= revisions[best] for file in kept):
-        return list(expired)
-    return [file for file in expired if file != best]
-
-
-def _revision(file: Path) -> int:
-    """0: the file cannot be restored."""
+def keep_if_ahead(earlier: Sequence[Path], revision: int) -> str:
+    """Exempts the newest intact backup if the cluster has fallen behind it. Returns a line that reports that, or ""."""
     from raftkv.server.replica.backup.restore import snapshot_file_status
 
-    try:
-        return snapshot_file_status(file, lambda *_: None).revision
-    except (SnapshotFileError, OSError):
-        return 0
+    for file in earlier:
+        with suppress(SnapshotFileError, OSError):
+            before = snapshot_file_status(file, lambda *_: None).revision
+            break
+    else:
+        return ""
+    if before <= revision:
+        return ""
+    mark = _keep_mark(file)
+    line = f"The revision has fallen from {before} to {revision}, so {file.name} may have data that the cluster has lost. It stays until you delete {mark.name}"
+    replace_file(mark, f"{line}\n".encode())
+    return line
+
+
+def _keep_mark(file: Path) -> Path:
+    return file.with_name(file.name + _KEEP)

@@ -23,13 +23,6 @@ def test_a_backup_of_etcd_is_checked_and_current(start_cluster, tmp_path):
     assert len([*(tmp_path / "backups").iterdir()]) == 1
 
 
-def test_a_deleted_backup_is_named_on_stderr(raftkv_node, tmp_path, capsys):
-    old = tmp_path / "raftkv-20200101T000000Z.snapshot"
-    old.touch()
-    assert invoke(["--endpoints", raftkv_node.endpoints[0], "snapshot", "backup", str(tmp_path), "--keep=1"]) == 0
-    assert f"Deleted {old} (--keep 1)" in capsys.readouterr().err
-
-
 def test_a_slow_lookup_does_not_prevent_the_confirmation(raftkv_node, tmp_path, monkeypatch, capsys):
     host, port = raftkv_node.nodes[0].endpoint.split(":")
 

@@ -168,10 +168,21 @@ def partition(cluster, node):
     assert "stale" not in raftkv([node, *others], "snapshot", "backup", directory, "--keep=1")
     (good,) = directory.iterdir()
     alone = run_raftkv("--endpoints", node.endpoint, "snapshot", "backup", directory, "--keep=1")
-    assert alone.returncode == 0
+    assert alone.returncode == 1
     assert b"may be stale" in alone.stderr
     assert snapshot_file_status(good, lambda *_: None).revision == revision
     node.link.heal()
+
+
+def test_a_learner_serves_backups_only_while_it_follows_a_leader(tmp_path):
+    with ExitStack() as stack:
+        cluster = Cluster(tmp_path, stack)
+        revision = cluster.client.put("k", "v").header.revision
+        raftkv([cluster.learner], "snapshot", "backup", cluster.backups)
+        (file,) = cluster.backups.iterdir()
+        assert snapshot_file_status(file, lambda *_: None).revision == revision
+        cluster.learner.link.cut()
+        assert "may be stale" in raftkv([cluster.learner], "snapshot", "backup", cluster.backups, code=1)
 
 
 FAULTS = [stop, remove, partition]

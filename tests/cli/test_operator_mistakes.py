@@ -125,7 +125,7 @@ def test_a_backup_deletes_the_old_snapshots_that_it_can(raftkv_node, tmp_path):
     older, newer = (tmp_path / f"raftkv-2020010{day}T000000Z.snapshot" for day in (1, 2))
     older.touch()
     newer.mkdir()
-    assert f"Warning: cannot delete {newer}" in raftkv(raftkv_node.nodes, "snapshot", "backup", tmp_path, "--keep=1")
+    assert f"cannot delete {newer}" in raftkv(raftkv_node.nodes, "snapshot", "backup", tmp_path, "--keep=1", code=1)
     assert not older.exists()
 
 

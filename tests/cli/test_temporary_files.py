@@ -6,10 +6,8 @@ import subprocess
 
 import pytest
 
-from raftkv.pb import rpc
-from raftkv_cli.backups import delete_leftovers, without_highest_revision
+from raftkv_cli.backups import delete_leftovers
 from raftkv_cli.files import open_output, open_part
-from tests.cli.commands import raftkv
 from tests.cli.interactive_process import RAFTKV
 
 
@@ -33,17 +31,6 @@ def test_only_the_files_of_killed_backups_are_leftovers(tmp_path):
     with open_part(tmp_path / name) as running:
         delete_leftovers(tmp_path)
         assert set(tmp_path.iterdir()) == {tmp_path / each for each in (*kept, running.name)}
-
-
-@pytest.mark.slow
-def test_only_an_intact_backup_that_is_ahead_of_all_kept_ones_is_spared(raftkv_node, tmp_path):
-    low, high, damaged = files = [tmp_path / name for name in ("low", "high", "damaged")]
-    for file in files:
-        raftkv_node.nodes[0].caller.ask(rpc.PutRequest(key=b"k"))
-        assert "stale" not in raftkv(raftkv_node.nodes, "snapshot", "save", file)
-    damaged.write_bytes(damaged.read_bytes()[:-1])
-    assert without_highest_revision([damaged, high], kept=[low]) == [damaged]
-    assert without_highest_revision([damaged, low], kept=[high]) == [damaged, low]
 
 
 @pytest.mark.slow

@@ -24,7 +24,7 @@ def test_node_backup_and_restore_work_on_volumes_of_another_owner(tmp_path):
         volume.chmod(0o2775)
     with cluster:
         command = [*cluster.program[:-1], "snapshot", "backup", backups, "--endpoints", node.endpoint]
-        assert b"cannot change the mode" in subprocess.run(command, capture_output=True, check=True).stderr
+        assert subprocess.run(command, capture_output=True, check=True).stderr == b""
         assert "cannot change the mode" in node.log.read_text()
         (snapshot,) = backups.iterdir()
         assert {file.stat().st_mode & 0o007 for file in (snapshot, *node.data.iterdir())} == {0}

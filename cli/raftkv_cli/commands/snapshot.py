@@ -2,10 +2,10 @@
 
 import asyncio
 import hashlib
+import os
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, nullcontext, redirect_stdout, suppress
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, NamedTuple
 
@@ -14,14 +14,14 @@ import click
 from raftkv.config import parse_cluster, parse_urls
 from raftkv.errors import RaftKVError, SnapshotFileError
 from raftkv.server.storage.data_dir import close_to_others, hide_new_files
-from raftkv_cli.backups import backup_name, delete_leftovers, list_backups, unused_backup_name, without_highest_revision
+from raftkv_cli.backups import STALE, backup_name, delete_leftovers, keep_if_ahead, list_backups
 from raftkv_cli.cli_context import CliContext, with_cli_context, write_all
 from raftkv_cli.command import Group
 from raftkv_cli.files import as_regular_file, is_regular_file, open_output, open_part, publish_part
 from raftkv_cli.formats.snapshot import SnapshotStatus
 from raftkv_cli.options.parameter_types import Number, PathType
 from raftkv_cli.processes.signals import cleanup_on_stop, run_interruptible
-from raftkv_cli.progress import ProgressBar
+from raftkv_cli.progress import ProgressBar, spinner
 
 if TYPE_CHECKING:
     from raftkv.client import Client
@@ -30,10 +30,6 @@ CONFIRM_TIMEOUT_S = 3.0
 """For the linearizable read before a snapshot. An election takes less."""
 _LOOKUP_TIMEOUT_S = 12.0
 """Each name server that hangs costs 5 s."""
-_MAY_BE_STALE = (
-    "Warning: the snapshot may be stale, because its member has not confirmed a linearizable read: it may be partitioned or a "
-    "learner, or the cluster has no quorum. Check with: raftkv endpoint status --cluster"
-)
 _FILE = click.argument("file", type=PathType(dir_okay=False))
 _WRITE_BYTES = 512 * 1024
 """Received data that is written at once, on a thread because the disk or a pipe may block.
@@ -69,12 +65,15 @@ def save(cli: CliContext, /, *, file: Path, file_format: str) -> None:
     """Save the data of one member to a file.
 
     A regular file appears only when it is complete and its checksum matches. FILE may also be a pipe, or - for standard output.
-    It prefers an endpoint that a quorum confirms. Without one, it saves anyway, and warns that the data may be stale.
+    If a quorum confirms none of the endpoints, it writes FILE.stale instead, or the pipe, and exits with 1.
     """
     with cleanup_on_stop(), open_output(file) as target:
-        confirmed = run_interruptible(_save(cli, target, etcd_format=file_format == "etcd"))
-    if confirmed is None:
-        click.echo(_MAY_BE_STALE, err=True)
+        if run_interruptible(_save(cli, target, etcd_format=file_format == "etcd")) is None:
+            if is_regular_file(file):
+                file = Path(os.path.realpath(file) + STALE)
+                publish_part(target, file)
+            target.flush()
+            raise _may_be_stale(file)
     click.echo(f"Snapshot saved at {file}", err=not is_regular_file(file))
 
 
@@ -86,41 +85,64 @@ def backup(cli: CliContext, /, *, directory: Path, keep: int) -> None:
     """Save a snapshot in a directory, verify it, and delete the oldest ones.
 
     The file gets its name, raftkv-TIME.snapshot, only after it was read again. If anything fails, no snapshot is deleted.
-    It prefers an endpoint that a quorum confirms. Without one, it saves anyway, warns, and also keeps the highest revision.
+    If a quorum confirms none of the endpoints, the name ends with .stale, and the command exits with 1.
+    When the revision falls, as after a member has restarted empty, the previous snapshot is never deleted.
     """
     from raftkv.server.replica.backup.restore import snapshot_file_status
 
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     if not close_to_others(directory):
-        click.echo(f"Warning: cannot change the mode of {directory}: other users can list its files", err=True)
-    now = datetime.now(UTC)
-    file = backup_name(directory, now)
+        _note(f"Warning: cannot change the mode of {directory}: other users can list its files")
+    file = backup_name(directory)
     delete_leftovers(directory)
-    earlier = list_backups(directory)  # listed first, so that overlapping backups cannot delete each other
+    # Listed first, so that overlapping backups cannot delete each other.
+    earlier, stale = list_backups(directory), list_backups(directory, STALE)
     with cleanup_on_stop(), open_part(file) as part:
         confirmed = run_interruptible(_save(cli, part, etcd_format=False))
         part.flush()
         with _progress("checked") as report:
             found = snapshot_file_status(Path(part.name), report)
-        is_current = confirmed is not None and found.revision >= confirmed  # a proxy may have chosen another member
-        if not is_current:
-            click.echo(_MAY_BE_STALE, err=True)
-            file = unused_backup_name(directory, now)
+        if confirmed is None or found.revision < confirmed:  # a proxy may have chosen another member
+            file = file.with_name(file.name + STALE)
+            publish_part(part, file)
+            _delete([each for each in stale if each != file], "a newer one was saved")
+            raise _may_be_stale(file)
+        with spinner("comparing with the previous snapshot"):
+            fallen = keep_if_ahead(earlier, found.revision)
         publish_part(part, file)
     if cli.settings.write_out == "simple":
         click.echo(f"Snapshot saved at {file}\n{file.name}: ", nl=False)
     cli.show(SnapshotStatus(found.checksum, found.revision, found.keys, found.size))
-    backups = [file, *(each for each in earlier if each != file)]
-    expired = backups[keep:]
-    if not is_current:
-        expired = without_highest_revision(expired, kept=backups[:keep])
-    for old in expired:
+    if fallen and cli.settings.write_out == "simple":
+        click.echo(fallen)
+    _delete([each for each in list_backups(directory) if each in earlier][keep - 1 :], f"--keep {keep}")
+
+
+def _may_be_stale(file: Path) -> click.ClickException:
+    return click.ClickException(
+        f"the snapshot in {file} may be stale, because no quorum has confirmed its member: that may be partitioned, or the cluster has "
+        "no quorum. Give the endpoints of all members. After a loss of the quorum, `raftkv snapshot restore` accepts this snapshot"
+    )
+
+
+def _delete(files: list[Path], reason: str) -> None:
+    """Deletes as many as it can. Raises click.ClickException."""
+    failures = []
+    for file in files:
         try:
-            old.unlink(missing_ok=True)
+            file.unlink(missing_ok=True)
         except OSError as error:
-            click.echo(f"Warning: cannot delete {old}: {error.strerror}", err=True)
+            failures.append(f"{file}: {error.strerror}")
         else:
-            click.echo(f"Deleted {old} (--keep {keep})", err=True)
+            _note(f"Deleted {file} ({reason})")
+    if failures:
+        raise click.ClickException(f"saved the snapshot, but cannot delete {'; '.join(failures)}")
+
+
+def _note(line: str) -> None:
+    """Only for a terminal, because cron mails all output."""
+    if sys.stderr.isatty():
+        click.echo(line, err=True)
 
 
 class _Confirmation(NamedTuple):
@@ -161,9 +183,17 @@ async def _confirmed_revision(client: "Client") -> int | None:
             await client.status(timeout=CONFIRM_TIMEOUT_S)
     for _ in range(servers):
         with suppress(RaftKVError):
-            response = await client.range(b"\0", keys_only=True, timeout=CONFIRM_TIMEOUT_S)
-            return response.header.revision
+            return await _current_revision(client)
     return None
+
+
+async def _current_revision(client: "Client") -> int:
+    """Raises RaftKVError. A learner serves no linearizable read, and only raftkv's honours a staleness bound."""
+    from raftkv.client.transport.dispatcher import ServerKind
+
+    is_learner = (await client.status(timeout=CONFIRM_TIMEOUT_S)).isLearner
+    bound = 0 if is_learner and client._get_dispatcher().kind is ServerKind.RAFTKV else None  # noqa: SLF001 (not public)
+    return (await client.range(b"\0", keys_only=True, max_staleness_ms=bound, timeout=CONFIRM_TIMEOUT_S)).header.revision
 
 
 async def _count_servers(endpoint: str) -> int:
