@@ -18,8 +18,10 @@ from tests.cli.commands import follow_advice, raftkv
 from tests.cli.interactive_process import RAFTKV, Conversation
 from tests.client.test_users_against_etcd import calls
 from tests.conftest import StartCluster
+from tests.harness.certificates import Authority
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
+from tests.tls.secure import SecureCluster
 
 pytestmark = pytest.mark.slow
 
@@ -95,7 +97,7 @@ def test_a_live_etcd_is_copied_followed_and_cut_over(start_cluster: StartCluster
         old.caller.ask(rpc.DeleteRangeRequest(key=b"many/", range_end=b"many/2"))
         old.caller.ask(rpc.LeaseGrantRequest(TTL=600, ID=78))
         put(old, b"leased-later", lease=78)
-        code, output, error_texts = running.end(signal.SIGTERM)
+        code, output, error_texts = running.end(signal.SIGINT)
     assert code == 0, error_texts
     assert b"nothing differs" in output
     expected, found = everything(old), everything(new)
@@ -114,7 +116,7 @@ def test_the_way_back_is_the_same_command(start_cluster: StartCluster) -> None:
     assert orders(everything(target.nodes[0])) == orders(everything(source.nodes[0]))
 
 
-def test_an_old_cluster_with_authentication_is_read_as_root(start_cluster: StartCluster) -> None:
+def test_data_that_needed_a_login_is_copied_only_to_a_cluster_that_needs_one(start_cluster: StartCluster) -> None:
     source, target = start_cluster(EtcdCluster), start_cluster(RaftkvCluster)
     old = source.nodes[0]
     put(old, b"key")
@@ -125,10 +127,26 @@ def test_an_old_cluster_with_authentication_is_read_as_root(start_cluster: Start
     done = run_raftkv(*migrate(source, target, "--cut-over"))
     assert done.returncode == 1
     assert b"the old cluster: etcdserver: user name is empty; give a user with the role root as --from-user" in done.stderr
-    done = run_raftkv(*migrate(source, target, "--cut-over", "--from-user", "root:secret"))
-    assert done.returncode == 0, done.stderr
-    assert b"After the cut-over: raftkv auth enable" in done.stdout
-    assert [one.key for one in everything(target.nodes[0])] == [b"key"]
+    command = migrate(source, target, "--cut-over", "--from-user", "root:secret")
+    refusal = raftkv([], *command, code=1)
+    assert "--allow-anonymous" in refusal
+    assert everything(target.nodes[0]) == []
+    follow_advice(target.nodes, refusal, text=b"new\nnew\n")
+    printed = raftkv([], *command, "--passwords", "-", text=b"root:other", env={"RAFTKV_USER": "root:new"})
+    assert "root keeps its password" in printed
+    assert raftkv(target.nodes, "--user", "root:new", "get", "key") == "key\nv\n"
+    assert "user name is empty" in raftkv(target.nodes, "get", "key", code=1)
+
+
+def test_data_that_needed_a_certificate_is_copied_only_to_a_cluster_that_needs_one(start_cluster, tmp_path):
+    authority, plain = Authority(tmp_path / "pki"), start_cluster(RaftkvCluster)
+    with SecureCluster(tmp_path / "old", authority) as source, SecureCluster(tmp_path / "new", authority) as target:
+        put(source.nodes[0], b"key")
+        files = [f"cacert={authority.cert}", f"cert={source.client.cert}", f"key={source.client.key}"]
+        options = ["--cut-over", *(f"--from-{each}" for each in files)]
+        assert "--allow-anonymous" in raftkv([], *migrate(source, plain, *options), code=1)
+        assert everything(plain.nodes[0]) == []
+        assert "Cut over: 1 keys" in raftkv([], *migrate(source, target, *options), *(f"--{each}" for each in files))
 
 
 def test_keys_whose_lease_expires_during_an_interruption_are_copied_again_in_their_order(start_cluster):
@@ -152,14 +170,16 @@ def test_keys_whose_lease_expires_during_an_interruption_are_copied_again_in_the
     assert found[0].version == 1, "earlier keys are not copied again"
 
 
-def test_an_interrupted_migration_continues(start_cluster: StartCluster) -> None:
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+def test_an_interrupted_migration_continues(number, start_cluster: StartCluster) -> None:
     source, target = start_cluster(EtcdCluster), start_cluster(RaftkvCluster)
     old, new = source.nodes[0], target.nodes[0]
     fill(old)
     with Conversation([*RAFTKV, *migrate(source, target)]) as running:
         running.read_until(b"Following the old cluster")
         put(old, b"meanwhile")
-        running.end(signal.SIGKILL)
+        code, output, _ = running.end(number)
+    assert (code, b"Cut over" in output) == (-number, False)
     put(old, b"lock/b", b"while nobody followed")
     done = run_raftkv(*migrate(source, target, "--cut-over"))
     assert done.returncode == 0, done.stderr

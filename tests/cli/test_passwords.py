@@ -59,7 +59,9 @@ def test_passwords_can_be_given_after_a_migration_from_etcd_3_4(start_cluster):
     for command in ("user add root:old", "user add bob:old", "auth enable"):
         raftkv(old, *command.split())
     migrate = ("migrate", "--from", old[0].endpoint, "--from-user", "root:old", "--cut-over")
-    assert "raftkv auth enable" in raftkv(new, *migrate)
+    assert "--allow-anonymous" in raftkv(new, *migrate, code=1)
+    migrate += ("--allow-anonymous",)
+    assert "Users without a password yet: bob, root" in raftkv(new, *migrate)
     raftkv(old, "--user", "root:old", "put", "k", "v")
     assert "line 2 of --passwords names no user" in raftkv(new, *migrate, "--passwords", "-", text=b"bob:new\nbbo:x")
     assert "Nothing was changed" in raftkv(new, *migrate, "--passwords", "-", text=b"bob:late", code=1)

@@ -4,13 +4,14 @@ import asyncio
 import re
 import signal
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from raftkv.errors import Code, CompactedError, ConfigError, NotAllowedError, RaftKVError, RequestError
+from raftkv.errors import CompactedError, ConfigError, NotAllowedError, RaftKVError
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
 from raftkv_cli.formats.terminal import echo
@@ -48,22 +49,55 @@ if TYPE_CHECKING:
     help="File with NAME:PASSWORD lines, because etcd does not return the passwords of its users.",
 )
 @click.option("--cut-over", is_flag=True, help="Cut over as soon as everything is copied, instead of at Ctrl-C.")
+@click.option("--allow-anonymous", is_flag=True, help="Copy data that needs a login to a cluster that anyone can read.")
 @with_cli_context
-def migrate(cli: CliContext, /, *, users: bool, passwords: Path | None, cut_over: bool, **old: str) -> None:
+def migrate(
+    cli: CliContext, /, *, users: bool, passwords: Path | None, cut_over: bool, allow_anonymous: bool, **old: str
+) -> None:
     """Copy a live etcd cluster to this one, and follow its changes until the cut-over.
 
     Copies keys, leases, users and roles, then every change in the order of revisions. The new cluster must be empty. When the command
-    reports that it follows the old cluster, stop all writers, then press Ctrl-C (or send SIGTERM). It waits for the last change,
-    compares both clusters, and reports that the new one can be used. If it is interrupted earlier, run it again: it continues.
+    reports that it follows the old cluster, stop all writers, then press Ctrl-C. It waits for the last change,
+    compares both clusters, and reports that the new one can be used. After SIGTERM or any other interruption, run it again: it
+    continues. If the old cluster needs a login or a client certificate, the new one must need one too.
     """
     if passwords and not users:
         echo("Warning: --passwords has no effect with --no-users", err=True)
     given = read_passwords(passwords) if passwords else {}
-    outcome = run_interruptible(_migrate(cli, _source_context(cli, old), users=users, passwords=given, cut_over=cut_over))
+    source = _source_context(cli, old)
+    if not allow_anonymous:
+        run_interruptible(_check_protection(cli, source))
+    outcome = run_interruptible(_migrate(cli, source, users=users, passwords=given, cut_over=cut_over))
     echo(
         f"Cut over: {outcome.keys} keys and {outcome.leases} leases of revision {outcome.source_revision} there "
         f"are at revision {outcome.target_revision} here, and nothing differs"
     )
+
+
+async def _check_protection(new: CliContext, old: CliContext) -> None:
+    """Raises click.ClickException if only the new cluster serves a client without credentials."""
+    with _about_old_cluster():
+        if await _is_open(old):
+            return
+    if await _is_open(new):
+        raise click.ClickException(
+            "the old cluster needs a login or a client certificate, but anyone can read the new one. Nothing was changed. Run "
+            "`raftkv user add root && raftkv auth enable` at the new cluster, and repeat this command with --user root. "
+            "Or pass --allow-anonymous"
+        )
+
+
+async def _is_open(cluster: CliContext) -> bool:
+    """Raises RaftKVError if the cluster refuses the given credentials too, or is down."""
+    given = cluster.settings
+    async with cluster.client() as client:
+        await client.range(b"\0", keys_only=True)
+    anonymous = replace(given, user="", password="", cert="", key="", insecure_transport=not given.wants_tls())
+    with suppress(RaftKVError):
+        async with CliContext(anonymous).client() as client:
+            await client.range(b"\0", keys_only=True, serializable=True)
+        return True
+    return False
 
 
 async def _migrate(
@@ -82,7 +116,7 @@ async def _migrate(
         if cut_over:
             cut_over_requested.set()
         else:
-            signals = handlers.enter_context(SignalQueue((signal.SIGINT, signal.SIGTERM)))
+            signals = handlers.enter_context(SignalQueue((signal.SIGINT,)))
             handlers.enter_context(signals.handled_by(request_cut_over))
         echo(f"Copied {keys} keys. Following the old cluster: stop its writers, then press Ctrl-C to cut over")
 
@@ -93,7 +127,7 @@ async def _migrate(
         migration = Migration(source, target, bar.show)
         await migration.begin(await _first_contact(source))
         if users:
-            await _copy_users(source, target, passwords)
+            await _copy_users(source, target, passwords, cli.settings.user.partition(":")[0])
         try:
             with handlers, bar:
                 return await migration.run(cut_over_requested, following)
@@ -123,29 +157,23 @@ def _about_old_cluster() -> Iterator[None]:
         raise kind(f"the old cluster: {text}{advice}") from error
 
 
-async def _copy_users(source: "Client", target: "Client", passwords: dict[str, PasswordLine]) -> None:
+async def _copy_users(source: "Client", target: "Client", passwords: dict[str, PasswordLine], own: str) -> None:
+    """`own`: the user of this command at the new cluster."""
     from raftkv_cli.migration.users_and_roles import copy_users_and_roles
 
     known = set((await source.users()).users)
     for name, line in passwords.items():
         if name not in known:
             echo(f"Warning: line {line.number} of --passwords names no user of the old cluster", err=True)
-    if without := await copy_users_and_roles(source, target, {name: line.password for name, line in passwords.items()}):
+    if own in passwords:  # a change would end this command's login
+        echo(f"Warning: {own} keeps its password at the new cluster. Change it with: raftkv user passwd {own}", err=True)
+    given = {name: line.password for name, line in passwords.items() if name != own}
+    if without := [name for name in await copy_users_and_roles(source, target, given) if name != own]:
         echo(f"Users without a password yet: {', '.join(without)}. Set them with: raftkv user passwd NAME")
-    try:
-        if (await source.auth_status()).enabled:
-            echo("Authentication is on at the old cluster. After the cut-over: raftkv auth enable")
-    except RequestError as error:
-        if error.code != Code.UNIMPLEMENTED:
-            raise
-        if "root" in known:  # without this user it cannot be on
-            echo("etcd 3.4 does not report whether authentication is on. If it is, after the cut-over: raftkv auth enable")
 
 
 def _source_context(cli: CliContext, options: dict[str, str]) -> CliContext:
     """Returns a CliContext for the old cluster, with the other options of this command line."""
-    from dataclasses import replace
-
     settings = replace(
         cli.settings,
         endpoints=options["old"],

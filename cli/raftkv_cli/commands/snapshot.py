@@ -283,6 +283,7 @@ def status(cli: CliContext, /, *, file: Path) -> None:
     is_flag=True,
     help="FILE is a data directory of raftkv that has lost files: keep the keys that are left, without users, leases and history.",
 )
+@click.option("--allow-anonymous", is_flag=True, help="With --salvage: proceed although the data may have needed a login.")
 def restore(
     *,
     file: Path,
@@ -295,6 +296,7 @@ def restore(
     bump_revision: int,
     mark_compacted: bool,
     salvage: bool = False,
+    allow_anonymous: bool = False,
 ) -> None:
     """Create the data directory of a new cluster's member from a snapshot.
 
@@ -311,6 +313,7 @@ def restore(
         token=initial_cluster_token,
         bump_revision=bump_revision,
         mark_compacted=mark_compacted,
+        allow_anonymous=allow_anonymous,
     )
     directory = data_dir if data_dir is not None else Path(f"{name}.raftkv")
     hide_new_files()

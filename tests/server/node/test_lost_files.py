@@ -15,6 +15,7 @@ from raftkv.client import BlockingClient
 from raftkv.errors import CorruptClusterError
 from raftkv.server.storage.engine import Batch, Table
 from raftkv.server.storage.rocks import RocksEngine
+from tests.cli.commands import restart
 from tests.harness.raftkv import RaftkvCluster
 
 
@@ -93,12 +94,30 @@ def test_the_only_member_salvages_its_keys(pattern, raftkv_node, tmp_path):
     node.kill()
     max(node.data.glob(pattern), key=lambda file: file.stat().st_size).unlink()
     damaged = node.data.rename(tmp_path / "damaged")
-    assert "authentication is off" in restore(node, damaged, "--salvage")
+    if pattern != "CURRENT":
+        assert "the lost files may have enabled authentication" in restore(node, damaged, "--salvage")
+    assert "authentication is off" in restore(node, damaged, "--salvage", *["--allow-anonymous"] * (pattern != "CURRENT"))
     node.start()
     put_keys(node, 1, 2)
     assert count_keys(node) == 20
     raftkv_node.wait_until(lambda: "1 member was last compared" in doctor_at_terminal(node))
     assert "corrupt" not in node.log.read_text()
+
+
+def test_keys_that_needed_a_login_are_salvaged_only_on_request(raftkv_node, tmp_path):
+    (node,) = raftkv_node.nodes
+    for command in ("put key value", "user add root:old", "auth enable"):
+        raftkv("--endpoints", node.endpoint, *command.split())
+    node.kill()
+    (node.data / "CURRENT").unlink()
+    damaged = node.data.rename(tmp_path / "damaged")
+    assert "authentication was on" in restore(node, damaged, "--salvage")
+    assert not node.data.exists()
+    assert "Restored" in restore(node, damaged, "--salvage", "--allow-anonymous")
+    (tmp_path / "password").write_text("new")
+    restart(node, "--root-password-file", tmp_path / "password")
+    raftkv_node.wait_until(lambda: raftkv("--endpoints", node.endpoint, "--user=root:new", "get", "key") == "key\nvalue\n")
+    assert "user name is empty" in raftkv("--endpoints", node.endpoint, "get", "key")
 
 
 @pytest.mark.parametrize("lost", ["CURRENT", "nothing"])

@@ -63,6 +63,8 @@ class RestoredMember:
     """Added to the revision, so that clients that saw later revisions than the snapshot has do not see them again."""
     mark_compacted: bool = False
     """Compacts all history, so that watches from earlier revisions end instead of missing events."""
+    allow_anonymous: bool = False
+    """A salvage may drop authentication."""
 
     def __post_init__(self) -> None:
         """Raises ConfigError for settings that contradict each other."""
@@ -228,7 +230,7 @@ def _fill(source: Path, directory: Path, new: RestoredMember, progress: Progress
 
 def _salvage(source: Path, directory: Path, new: RestoredMember) -> Identity:
     with closing(RocksEngine(directory)) as engine:
-        salvage_keys(source, engine, directory)
+        salvage_keys(source, engine, directory, allow_anonymous=new.allow_anonymous)
         return _initialize(engine, new, None)
 
 

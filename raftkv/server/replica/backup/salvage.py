@@ -20,6 +20,7 @@ import structlog
 from raftkv.errors import SnapshotFileError, StorageError
 from raftkv.pb.kv import KeyValue
 from raftkv.server.replica.backup.etcd_import import BATCH_BYTES
+from raftkv.server.state.auth.store import ENABLED_ROW
 from raftkv.server.state.jobs import rules
 from raftkv.server.state.machine import APPLIED_ROW, StateMachine, no_response
 from raftkv.server.state.mvcc import layout
@@ -34,6 +35,9 @@ from raftkv.server.storage.rocks import RocksEngine
 
 log = structlog.get_logger(__name__)
 
+_APPLIED = "applied"
+"""The copy whose tables are complete."""
+
 
 class _Version(NamedTuple):
     key: bytes
@@ -42,18 +46,29 @@ class _Version(NamedTuple):
     """The KeyValue; empty for a deletion."""
 
 
-def salvage_keys(source: Path, engine: Engine, scratch: Path) -> None:
-    """Writes the keys to an empty engine, without a sync. Needs room for two copies of `source` in the folder `scratch`."""
+def salvage_keys(source: Path, engine: Engine, scratch: Path, *, allow_anonymous: bool) -> None:
+    """Writes the keys to an empty engine, without a sync. Needs room for two copies of `source` in the folder `scratch`.
+
+    Raises SnapshotFileError, unless `allow_anonymous` is set or the files prove that authentication was off.
+    """
     if not source.is_dir() or not (any(source.glob("[0-9]*.sst")) or any(source.glob("[0-9]*.log"))):
         raise SnapshotFileError(f"{source}: --salvage takes a data directory of raftkv that still has files *.sst or *.log")
     with TemporaryDirectory(dir=scratch) as folder, ExitStack() as stack:
-        copies = [stack.enter_context(closing(Remains(source, copy))) for copy in _make_copies(source, Path(folder))]
+        paths = _make_copies(source, Path(folder))
+        copies = [stack.enter_context(closing(Remains(source, copy))) for copy in paths]
+        was_on = any(row == ENABLED_ROW for copy in copies for row, _ in copy.rows(Table.AUTH))
+        if (was_on or paths[0].name != _APPLIED) and not allow_anonymous:
+            raise SnapshotFileError(
+                f"{source}: {'authentication was on' if was_on else 'the lost files may have enabled authentication'}, and a salvage "
+                "keeps no users, so anyone could read its keys. Pass --allow-anonymous. To require a login from the first start, "
+                "start the member with --root-password-file"
+            )
         _write(_newest_versions(copies), engine)
 
 
 def _make_copies(source: Path, folder: Path) -> list[Path]:
     """Returns one or two databases, which together have all that is left."""
-    applied = folder / "applied"
+    applied = folder / _APPLIED
     uncut = folder / "uncut"
     copy_remains(source, applied)
     try:

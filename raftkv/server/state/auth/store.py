@@ -43,7 +43,7 @@ from raftkv.server.storage.overlay import Overlay
 ROOT = "root"
 """Name of the user that authentication requires, and of the role that allows everything."""
 
-_ENABLED, _REVISION, _USER, _ROLE = b"enabled", b"revision", b"user/", b"role/"
+ENABLED_ROW, _REVISION, _USER, _ROLE = b"enabled", b"revision", b"user/", b"role/"
 _FIRST_REVISION = 1
 
 
@@ -111,7 +111,7 @@ class AuthStore:
         earlier = self.users
         row = self._state.get(Table.AUTH, _REVISION)
         self.revision = _FIRST_REVISION if row is None else int.from_bytes(row, "big")
-        self.enabled = self._state.get(Table.AUTH, _ENABLED) is not None
+        self.enabled = self._state.get(Table.AUTH, ENABLED_ROW) is not None
         users = [User.FromString(row) for _, row in self._state.scan(Table.AUTH, _USER, b"user0")]
         self.users = {user.name.decode(): user for user in users}
         roles = [Role.FromString(row) for _, row in self._state.scan(Table.AUTH, _ROLE, b"role0")]
@@ -216,7 +216,7 @@ class AuthStore:
                 raise RootUserNotExistError
             if ROOT not in root.roles:
                 raise RootRoleNotExistError
-            self._state.put(Table.AUTH, _ENABLED, b"")
+            self._state.put(Table.AUTH, ENABLED_ROW, b"")
             self.enabled = True
             self.changed()
         return rpc.AuthEnableResponse()
@@ -224,7 +224,7 @@ class AuthStore:
     def disable(self, _request: rpc.AuthDisableRequest) -> rpc.AuthDisableResponse:
         """Turns authentication off and revokes all tokens."""
         if self.enabled:
-            self._state.delete(Table.AUTH, _ENABLED)
+            self._state.delete(Table.AUTH, ENABLED_ROW)
             self.enabled = False
             self.tokens.revoke_all()
             self._changed()
