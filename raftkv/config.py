@@ -144,16 +144,17 @@ class ServerConfig:
         "", "Members of a new cluster, as name=peer-url,... Ignored by a member that has data. Default: this member alone."
     )
     initial_cluster_state: str = _option(
-        "new",
-        "Only for a member without data. `new`: form a cluster. `existing`: join the cluster that this member was added to. "
-        "`auto`: form a cluster if all members respond without data; if it exists, join it, in place of a member that had these peer URLs.",
+        "",
+        "Only for a member without data. Default: form a cluster once all members respond without data. `new`: once a majority "
+        "does, as in etcd. `existing`: join the cluster that this member was added to. "
+        "`auto`: as the default, but if the cluster exists, join it, in place of a member that had these peer URLs.",
     )
     initial_cluster_token: str = _option(
         "etcd-cluster", "Part of the cluster's id: clusters with different tokens cannot mix, even at the same addresses."
     )
     form_with_majority: bool = _option(
         False,
-        "With `auto`: a majority of --initial-cluster forms the cluster, as with `new`. Only for a first start: if the missing "
+        "A majority of --initial-cluster forms the cluster, as with `new`. Only for a first start: if the missing "
         "members have data, the result is a second cluster.",
     )
     instance_id: str = _option(
@@ -163,7 +164,8 @@ class ServerConfig:
     )
     force_new_cluster: bool = _option(
         False,
-        "Continue as the only member, with this member's data. For disaster recovery after a permanent loss of the quorum.",
+        "Continue as the only member, with this member's data. For disaster recovery after a permanent loss of the quorum. "
+        "It acts once, and only while no other member runs.",
     )
     strict_reconfig_check: bool = _option(True, "Reject membership changes that would cost the cluster its quorum.")
     max_learners: int = _option(1, "Maximum number of learners in the cluster.", "experimental-max-learners")
@@ -378,7 +380,7 @@ class ServerConfig:
                     f"--{_flag(setting.name)}: {str(value)!r} has characters that cannot be printed: remove them; for a no-break space, write a space"
                 )
         for option, choices in self.CHOICES.items():
-            if getattr(self, option) not in choices:
+            if getattr(self, option) not in {*choices, self.__dataclass_fields__[option].default}:
                 raise ConfigError(f"--{_flag(option)}: {getattr(self, option)!r} is not one of {', '.join(choices)}")
         if not self.name or any(character in self.name for character in ",="):
             raise ConfigError(f"--name: {self.name!r} must be a word without ',' and '='")
@@ -466,6 +468,13 @@ class ServerConfig:
             settings = self.peer_tls if prefix else self.client_tls
             if settings is None and any(url.scheme == "https" for url in urls):
                 raise ConfigError(f"--{flag}: https:// needs --{prefix}cert-file and --{prefix}key-file, or --{prefix}auto-tls")
+        for prefix, flags in (("", ("listen-client-urls", "listen-client-http-urls")), ("peer-", ("listen-peer-urls",))):
+            schemes = {url.scheme for flag in flags for url in self.listen_urls.get(flag, ())}
+            if getattr(self, _setting(f"{prefix}client-cert-auth")) and "https" not in schemes:
+                raise ConfigError(
+                    f"--{prefix}client-cert-auth: anyone could connect, because http:// checks no certificate. Write https:// in "
+                    f"--{flags[0]}, or remove this flag"
+                )
 
     @property
     def listen_urls(self) -> dict[str, tuple[Url, ...]]:

@@ -45,15 +45,17 @@ class _Threads:
     def __init__(self) -> None:
         self._queue: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self.initializer: Callable[[], None] | None = None
+        self.wants_reserve = False
         self._reserved = 0
         self._queued: set[asyncio.Future[Sequence[Any] | Exception]] = set()
         """The outcomes of the calls that occupy a reserved thread, or wait for one."""
 
-    def reserve(self) -> None:
-        while self._reserved < RESERVED_THREADS and _start_thread(self._serve, self.initializer):
+    def _reserve(self) -> None:
+        while self.wants_reserve and self._reserved < RESERVED_THREADS and _start_thread(self._serve, self.initializer):
             self._reserved += 1
 
     def release(self) -> None:
+        self.wants_reserve = False
         for _ in range(self._reserved):
             self._queue.put(None)
         self._reserved = 0
@@ -86,6 +88,7 @@ class _Threads:
 
     def _submit(self, call: Callable[[], None], outcome: asyncio.Future[Sequence[Any] | Exception]) -> bool:
         """Returns False if no thread is reserved and none can be started."""
+        self._reserve()
         if len(self._queued) >= self._reserved and _start_thread(call, self.initializer):
             return True
         if not self._reserved:
@@ -176,11 +179,11 @@ def _lookups() -> _Lookups:
 def reserved_threads(initializer: Callable[[], None] | None = None) -> Iterator[None]:
     """Keeps threads for the lookups of the running loop, so that a member finds its peers when it can start no more threads.
 
-    From now on, each new lookup thread of this loop calls `initializer` first.
+    They start with the first lookup, because each takes 72 MiB of address space. From now on, each new lookup thread of this loop calls `initializer` first.
     """
     threads = _lookups().threads
     threads.initializer = initializer
-    threads.reserve()
+    threads.wants_reserve = True
     try:
         yield
     finally:

@@ -64,6 +64,9 @@ def test_hanging_names_delay_no_other_name(run, recovered):
 def test_reserved_threads_serve_a_process_that_can_start_no_more(run, recovered):
     async def scenario():
         with dns.reserved_threads(), pytest.MonkeyPatch.context() as patch:
+            before = set(threading.enumerate())
+            assert await dns.look_up("localhost", HEALTHY_PORT) == FOUND
+            assert len(set(threading.enumerate()) - before) == dns.RESERVED_THREADS
             refuse_threads(patch)
             (hanging,) = start_hanging(1)
             assert await dns.look_up("localhost", HEALTHY_PORT) == FOUND

@@ -32,7 +32,11 @@ def main() -> None:
     _open_closed_streams()
     postpone_collections()
     started_as_etcd = os.path.basename(sys.argv[0]) == "etcd"  # noqa: PTH119 - pathlib loads slowly
-    code = run(["serve"] * started_as_etcd + sys.argv[1:])
+    arguments = ["serve"] * started_as_etcd + sys.argv[1:]
+    if arguments[:1] == ["serve"]:  # its handlers exist only after half a second
+        for number in (signal.SIGUSR1, signal.SIGUSR2):
+            signal.signal(number, signal.SIG_IGN)
+    code = run(arguments)
     _exit_immediately_on_ctrl_c()  # an event loop resets the handler to Python's default when it closes
     exit_on_signals_as_process_1()
     if code == INTERRUPTED:

@@ -177,6 +177,7 @@ class Keeper:
             tls=settings.tls,
             peer_port=settings.peer_port,
             options=options,
+            form_with_majority=True,
         )
         self._views = {
             each: Runs(Client(each, tls=self._member.tls, timeout=CALL_S, wait_for_ready=False), settings)

@@ -39,7 +39,7 @@ _LOG = logging.getLogger("raftkv.embed")
 class Member:
     """A member in a child process, for `with`; or call `start` and `stop`. It is restarted if it dies, and ends with this process.
 
-    Members without data form the cluster when a majority of them runs. One that has lost its data replaces itself. One that is
+    Members without data form the cluster when all of them run. One that has lost its data replaces itself. One that is
     taken off `endpoints` is removed when it has stopped.
 
     Args:
@@ -51,7 +51,7 @@ class Member:
         tls: Instead of `secret`: the authority and a member's certificate, as `raftkv cert` creates them.
         peer_port: The port for other members, the same on all hosts; None: the one after each member's own.
         options: Further flags of `raftkv serve`, such as `{"quota-backend-bytes": "8GiB"}`.
-        form_with_majority: False: members without data wait for all others, of which one may have the cluster's data.
+        form_with_majority: A majority without data forms the cluster. If a missing member has data, that is a second cluster.
 
     Raises:
         ConfigError: An argument is invalid.
@@ -71,7 +71,7 @@ class Member:
         tls: TLSConfig | None = None,
         peer_port: int | None = None,
         options: Mapping[str, object] | None = None,
-        form_with_majority: bool = True,
+        form_with_majority: bool = False,
     ) -> None:
         require("rocksdict", "raftkv.embed")
         secure = secret is not None or tls is not None

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from raftkv.config import ServerConfig
+from raftkv.errors import ConfigError
 from raftkv.pb import rpc
 from raftkv_cli.commands.serve import ignored_variables, serve
 from raftkv_cli.formats.member import MemberAdded
@@ -114,3 +115,15 @@ def test_a_given_interval_of_checks_differs_from_the_default_that_is_prolonged(m
     serve.main(flags, standalone_mode=False)
     assert started[0].seconds("compact_hash_check_time") == 60
     assert (started[0].compact_hash_check_time != ServerConfig().compact_hash_check_time) == bool(flags)
+
+
+def test_a_variable_of_etcd_must_not_contradict_the_file(settings, tmp_path):
+    file = tmp_path / "etcd.yml"
+    file.write_text("data-dir: /data\nquota-backend-bytes: 1024\n")
+    flag = f"--config-file={file}"
+    config = settings(flag, ETCD_DATA_DIR="/data/", ETCD_QUOTA_BACKEND_BYTES="1KiB", ETCD_NAME="b")
+    assert (config.data_dir, config.name) == (Path("/data"), "b")
+    with pytest.raises(ConfigError, match=r"ETCD_DATA_DIR='/other' contradicts .*etcd.yml.* RAFTKV_DATA_DIR"):
+        settings(flag, ETCD_DATA_DIR="/other")
+    assert settings(flag, "--data-dir=/flag").data_dir == Path("/flag")
+    assert settings(flag, RAFTKV_DATA_DIR="/own").data_dir == Path("/own")

@@ -1,13 +1,13 @@
 """`raftkv serve`: runs one node in the foreground.
 
 Every setting of raftkv.config.ServerConfig is a flag, a variable RAFTKV_<NAME> or ETCD_<NAME>, and a key of the --config-file. They
-take precedence in this order.
+take precedence in this order, but ETCD_<NAME> must not contradict the file.
 """
 
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import Field, fields
+from dataclasses import Field, fields, replace
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
@@ -61,6 +61,19 @@ class SettingOption(click.Option):
         """Returns the value of the variable; None: it is empty."""
         value = super().resolve_envvar_value(ctx)
         return value and (clean_text(value) or None)
+
+    def check_against_file(self, ctx: click.Context) -> None:
+        """Raises ConfigError if a variable of etcd overrides the file, which etcd itself would prefer."""
+        name = self.name or ""
+        in_file = (ctx.default_map or {}).get(name)
+        if in_file is None or ctx.get_parameter_source(name) is not ParameterSource.ENVIRONMENT:
+            return
+        variable = next(each for each in self.envvar or () if os.environ.get(each))
+        if variable.startswith(ETCD) and self.type_cast_value(ctx, in_file) != ctx.params[name]:
+            raise ConfigError(
+                f"{variable}={os.environ[variable]!r} contradicts {ctx.meta[CONFIG_FILE]}, which has {in_file!r}. Unset the variable "
+                f"to follow the file, as etcd does. To override the file, rename the variable to RAFTKV_{name.upper()}"
+            )
 
     def type_cast_value(self, ctx: click.Context, value: Any) -> Any:
         """Returns the value in the type of the option."""
@@ -172,6 +185,9 @@ class ServeCommand(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Accepts flags with one hyphen, as Go does."""
         rest = super().parse_args(ctx, [f"-{arg}" if ONE_HYPHEN.match(arg) else arg for arg in args])
+        for option in self.params:
+            if isinstance(option, SettingOption) and option.expose_value:
+                option.check_against_file(ctx)
         apply_feature_gates(ctx)
         return rest
 
@@ -185,7 +201,7 @@ class ServeCommand(click.Command):
     is_eager=True,
     expose_value=False,
     callback=_read_file,
-    help="File with the same settings, in TOML or in etcd's YAML; flags and environment variables take precedence.",
+    help="File with the same settings, in TOML or in etcd's YAML; flags and RAFTKV_ variables take precedence.",
 )
 @click.option(
     "--feature-gates",
@@ -213,6 +229,9 @@ def serve(context: click.Context, /, **settings: Any) -> None:
         settings[interval] = "60s"  # the server prolongs only the default, which it knows by its text
     try:
         config = ServerConfig(**settings)
+        of_etcd = Path(f"{config.name}.etcd")
+        if config.data_dir is None and (of_etcd / "member").exists() and not (config.directory / CURRENT).exists():
+            config = replace(config, data_dir=of_etcd)
         if problem := misplaced_data(str(config.directory), CURRENT):
             raise click.UsageError(f"--{'data-dir' if config.data_dir else 'name'}: {problem}")
         for line in config.unlikely_values():

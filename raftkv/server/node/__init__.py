@@ -5,6 +5,8 @@ node.py                the replica and the components beside it
 client_server.py       gRPC and HTTP/1.1 on the client ports
 identity.py            the node's identity
 formation.py           whether the node may be a first member of a new cluster
+lone_member.py         whether a cluster of one has lost the data of a larger one
+forced_start.py        when --force-new-cluster acts
 rejoining.py           how it replaces a member that has lost its data
 removal.py             whether it joins again after it was removed
 signals.py             the signal handlers

@@ -57,7 +57,7 @@ def with_reachable_urls(config: ServerConfig) -> ServerConfig:
         cluster = ",".join(f"{config.name}={url}" for url in peers)
         config = replace(config, initial_advertise_peer_urls=text, initial_cluster=cluster)
     if _wildcards(clients):
-        hosts = [url.host for url in peers if url.host not in WILDCARDS and not _is_loopback(url.host)]
+        hosts = [url.host for url in peers if url.host not in WILDCARDS and not is_loopback(url.host)]
         text = _joined(_with_host(clients, hosts[0] if hosts else own_address()))
         log.info("clients cannot connect to a wildcard address, advertising another one", advertise_client_urls=text)
         config = replace(config, advertise_client_urls=text)
@@ -98,7 +98,8 @@ def _joined(urls: Iterable[Url]) -> str:
     return ",".join(map(str, urls))
 
 
-def _is_loopback(host: str) -> bool:
+def is_loopback(host: str) -> bool:
+    """Whether only this machine can reach the address or name."""
     try:
         return ip_address(host).is_loopback
     except ValueError:

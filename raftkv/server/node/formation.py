@@ -132,6 +132,11 @@ async def find_existing_cluster(
             await peers.close()
 
 
+def response_timeout_s(config: ServerConfig) -> float:
+    """After this time a queried member counts as silent."""
+    return max(RESPONSE_TIMEOUT_S, QUERY_ROUND_TRIPS * config.election_timeout / 1000)
+
+
 def _has_set_data_aside(config: ServerConfig) -> bool:
     """The node does so in removal.py, and its keeper in raftkv.embed.keeper."""
     directory = config.directory.resolve()
@@ -144,7 +149,7 @@ class _ClusterSurvey:
     def __init__(self, config: ServerConfig, identity: Identity, tls: Callable[[], SSLContext] | None) -> None:
         self._identity = identity
         self._tls = tls
-        self._timeout_s = max(RESPONSE_TIMEOUT_S, QUERY_ROUND_TRIPS * config.election_timeout / 1000)
+        self._timeout_s = response_timeout_s(config)
         self._token = config.initial_cluster_token
         self._own_urls = config.members[config.name]
         self._others = {name: urls for name, urls in config.members.items() if name != config.name}

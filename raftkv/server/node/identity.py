@@ -11,6 +11,7 @@ from raftkv.pb.rpc import Member
 from raftkv.server.node.addresses import check_peer_urls
 from raftkv.server.node.client_server import check_ports
 from raftkv.server.node.component_settings import ensure_certificate
+from raftkv.server.node.forced_start import allow_forcing_again, force_once
 from raftkv.server.node.formation import find_by_peer_urls, find_existing_cluster
 from raftkv.server.peer.discovery import check_versions, discover_cluster
 from raftkv.server.replica.bootstrap import (
@@ -18,7 +19,6 @@ from raftkv.server.replica.bootstrap import (
     cluster_id,
     find_added_member,
     first_members,
-    force_new_cluster,
     join_cluster,
     member_id,
 )
@@ -41,9 +41,9 @@ async def load_or_create_identity(engine: Engine, config: ServerConfig) -> Ident
     found = read_identity(engine)
     if found is not None:
         if config.force_new_cluster:
-            log.warning("forcing a new cluster with this node as its only member", member=f"{found.node_id:x}")
-            force_new_cluster(engine, found)
+            await force_once(engine, config, found)
         else:
+            allow_forcing_again(engine)
             _check_restored_alone(engine, config, found)
         return found
     if config.force_new_cluster:
@@ -67,7 +67,7 @@ async def load_or_create_identity(engine: Engine, config: ServerConfig) -> Ident
             "other URLs"
         )
     _check_added_urls(config, formed.members)
-    if config.initial_cluster_state == "new":
+    if config.initial_cluster_state != "auto":
         raise ConfigError(_why_not_new(config, formed.members))
     from raftkv.server.node.rejoining import become_member  # noqa: PLC0415 (rarely needed, and slow to load the client)
 
@@ -162,13 +162,13 @@ def _why_not_new(config: ServerConfig, members: Sequence[Member]) -> str:
     if own is None:
         add = _command(members, mine, f"member add {config.name} --peer-urls={','.join(mine)}")
         return (
-            f"--initial-cluster-state new: the cluster has been formed without a member at {', '.join(mine)}; "
+            f"--initial-cluster-state: the cluster has been formed without a member at {', '.join(mine)}; "
             f"run `{add}`, then start this member with --initial-cluster-state existing"
         )
     if own.clientURLs:
         return _how_to_replace(config, own, members)
     return (
-        f"--initial-cluster-state new: the cluster has been formed, and this member was added to it as {own.ID:x}; "
+        f"--initial-cluster-state: the cluster has been formed, and this member was added to it as {own.ID:x}; "
         "start it with --initial-cluster-state existing"
     )
 

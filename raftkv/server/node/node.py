@@ -11,6 +11,7 @@ from raftkv.config import ServerConfig
 from raftkv.server.metrics.jobs import JobTimes
 from raftkv.server.metrics.loop_lag import LoopLag
 from raftkv.server.node.component_settings import auth_options, ensure_certificate, replica_settings
+from raftkv.server.node.lone_member import LoneMember
 from raftkv.server.peer.directory_ids import DirectoryIds
 from raftkv.server.peer.tcp import LocalNode, TcpTransport
 from raftkv.server.replica.bootstrap import token_hash
@@ -51,6 +52,8 @@ class Node:
         self.replica = replica = Replica(replica_settings(config, identity), components, loop, tasks)
         directories = load_directory_ids(identity.node_id, components, replica.fail)
         self.peers = _peers(config, identity, directories, lambda: replica.machine.applied_index, tasks)
+        self.lone = LoneMember(config, components, replica)
+        self.peers.on_unknown_member(self.lone.unknown_member_connected)
         self.health = HealthService()
         self.authentication = authentication(replica, clock, auth_options(config))
         self.quota_limiter = QuotaLimiter(replica.machine.quotas, clock.now)

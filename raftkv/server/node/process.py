@@ -23,12 +23,13 @@ import uvloop
 from raftkv import __version__, build, dns
 from raftkv.clock import BootClock, unix_time
 from raftkv.config import ServerConfig, parse_words
-from raftkv.errors import RaftKVError, RemovedMemberError, StorageError, UnavailableError
+from raftkv.errors import RaftKVError, RemovedMemberError, StorageError
 from raftkv.server.node import systemd
 from raftkv.server.node.addresses import listening_urls, with_reachable_urls
 from raftkv.server.node.client_server import ClientServer, listening_on
 from raftkv.server.node.component_settings import raft_config
 from raftkv.server.node.identity import check_peers, load_or_create_identity, warn_about_peer_urls
+from raftkv.server.node.lone_member import check_mark
 from raftkv.server.node.node import Node
 from raftkv.server.node.removal import record_instance, set_data_aside
 from raftkv.server.node.root_user import read_root_password, require_authentication, until_protected
@@ -98,6 +99,8 @@ class _Process:
         self._rng = random.Random(os.urandom(32))  # noqa: S311 (jitter and numbers that must differ, no secrets)
         self._recorder: Recorder | None = None
         """Exports the spans of traced requests."""
+        self._files_thread: StorageThread
+        """Checks the data directory. It lasts, because `Thread.start` waits for ever if the new thread gets no memory."""
 
     async def run(self) -> None:
         """Starts the node, waits for its end, and stops it."""
@@ -108,6 +111,7 @@ class _Process:
             engine = RocksEngine(self._config.directory)
         handle_signals(stop_requested.cancel, self._logs)
         storage = StorageThread(loop)
+        self._files_thread = StorageThread(loop)
         try:
             with sigusr1_blocked():
                 await loop.getnameinfo(("127.0.0.1", 0), _NUMERIC)  # starts libuv's threads, as the first listener would
@@ -117,6 +121,7 @@ class _Process:
             raise _first_error(group) from group
         finally:
             await storage.stop()
+            await self._files_thread.stop()
             engine.close()
             if self._recorder is not None:
                 with suppress(RuntimeError):  # without a thread, the last spans are lost
@@ -125,6 +130,7 @@ class _Process:
 
     async def _run_node(self, engine: RocksEngine, storage: StorageThread, stop_requested: "asyncio.Future[None]") -> None:
         config = self._config
+        check_mark(config.directory)
         async with asyncio.TaskGroup() as tasks:
             identity_task = tasks.create_task(load_or_create_identity(engine, config))  # this may wait for other members
             first_of: tuple[asyncio.Future[Any], ...] = (identity_task, stop_requested)
@@ -159,6 +165,7 @@ class _Process:
                 node.stop()
                 await clients.stop(0.0)
                 await node.peers.close()
+        node.lone.write_mark()
         if node.replica.failed.done():
             node.replica.failed.result()
 
@@ -168,7 +175,10 @@ class _Process:
         node.start()
         node.authentication.passwords.start()
         await self._listen_to_peers(node)
-        background = [tasks.create_task(_watch_files(node))]
+        await node.lone.wait_for_others()
+        if node.replica.failed.done():
+            return
+        background = [tasks.create_task(_watch_files(node, self._files_thread))]
         if self._root_password:  # this waits for a quorum, and a signal must end that
             enabling = tasks.create_task(
                 require_authentication(node.replica, node.authentication.passwords, self._root_password)
@@ -215,21 +225,13 @@ class _Process:
         await clients.stop(DRAIN_TIMEOUT_S)
 
 
-async def _watch_files(node: Node) -> None:
+async def _watch_files(node: Node, thread: StorageThread) -> None:
     """Stops the node if its files are deleted. Runs until it is cancelled."""
     loop = asyncio.get_running_loop()
-    lacks_threads = False
     try:
         while True:
             await asyncio.sleep(FILES_INTERVAL_S)
-            try:
-                await on_storage(node.storage, loop, node.engine.check_files, background=True)
-                lacks_threads = False
-            except UnavailableError as error:
-                if not lacks_threads:
-                    log.warning("checking the data directory on the storage thread, which delays writes", reason=str(error))
-                lacks_threads = True
-                await on_storage(node.storage, loop, node.engine.check_files)
+            await on_storage(thread, loop, node.engine.check_files)
     except StorageError as error:
         node.replica.fail(error)
 

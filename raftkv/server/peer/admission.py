@@ -53,6 +53,8 @@ class Admission:
     ) -> None:
         """`members` returns those that this node knows as of `applied_index`. `found` is called when they have named another member or URL."""
         self.removed: frozenset[int] = frozenset()
+        self.on_unknown: Callable[[], None] = lambda: None
+        """Called when an unknown node of this cluster connects."""
         self._this = this
         self._server_tls = server_tls
         self._dialler = dialler
@@ -100,6 +102,8 @@ class Admission:
         member = {member.ID: member for member in self._members()}.get(source)
         if member is None:
             self.request_members()
+            if not self._bad_certificate(transport, None):
+                self.on_unknown()
             return f"{source:x} is not a member of the cluster, as far as member {self._this.node_id:x} knows"
         return self._bad_certificate(transport, member)
 

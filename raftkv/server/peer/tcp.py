@@ -139,6 +139,10 @@ class TcpTransport:
         self._update_links()
         self._learn_directories()
 
+    def on_unknown_member(self, callback: Callable[[], None]) -> None:
+        """Calls it whenever a node of this cluster connects that is not known as a member."""
+        self._admission.on_unknown = callback
+
     def set_removed(self, node_ids: Collection[int]) -> None:
         self._admission.removed = removed = frozenset(node_ids)
         for connection in [connection for connection in self._inbound if connection.source in removed]:

@@ -24,6 +24,8 @@ from raftkv.server.threshold import Threshold
 FIRST_INDEX = 1
 FIRST_TERM = 1
 """The entry that the first members' initial state represents."""
+FORCED_ROW = b"forced"
+"""In table META, from `force_new_cluster` until a start without its flag."""
 REPLAY_BYTES: Threshold = 16 * 1024 * 1024
 
 
@@ -114,6 +116,7 @@ def force_new_cluster(engine: Engine, identity: Identity) -> None:
     machine.record_progress()
     batch = Batch(rows=overlay.seal())
     batch.truncate(Table.LOG, b"", b"\xff" * 9)
+    batch.put(Table.META, FORCED_ROW, b"")
     term = log.hard_state.term + 1
     init_log(batch, index=machine.applied_index, term=machine.applied_term, current_term=term)
     engine.write(batch, sync=True)

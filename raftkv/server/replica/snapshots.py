@@ -56,8 +56,8 @@ LOG_INTERVAL_S = 5.0
 T = TypeVar("T")
 
 
-async def on_storage(storage: StorageExecutor, loop: AbstractEventLoop, job: Callable[[], T], *, background: bool = False) -> T:
-    """Runs a blocking job on the storage thread, or beside it in the `background`, and returns its result."""
+async def on_storage(storage: StorageExecutor, loop: AbstractEventLoop, job: Callable[[], T]) -> T:
+    """Runs a blocking job on the storage thread, and returns its result."""
     future: Future[T] = loop.create_future()
 
     def done(result: T | BaseException) -> None:
@@ -68,8 +68,7 @@ async def on_storage(storage: StorageExecutor, loop: AbstractEventLoop, job: Cal
         else:
             future.set_result(result)
 
-    submit = storage.submit_background if background else storage.submit
-    submit(job, done)
+    storage.submit(job, done)
     return await future
 
 

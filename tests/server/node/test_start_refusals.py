@@ -1,0 +1,202 @@
+"""An operator's slip at a start empties, splits or opens no cluster."""
+
+import signal
+import socket
+import sys
+import time
+from pathlib import Path
+
+import psutil
+import pytest
+
+from raftkv.client import BlockingClient
+from raftkv.clock import SystemClock
+from raftkv.embed.process import Process
+from raftkv.pb import rpc
+from raftkv.server.node.lone_member import MARK
+from tests.cli.commands import raftkv
+from tests.harness.raftkv import RaftkvCluster
+from tests.server.node.test_first_start import AUTO, wait_for_line
+from tests.server.node.test_other_histories import EXIT_S, keys, lose, start
+
+pytestmark = pytest.mark.slow
+
+CLOCK = SystemClock()
+FORCE = "--force-new-cluster"
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    """Its nodes have not started."""
+    cluster = RaftkvCluster(tmp_path, size=3)
+    yield cluster
+    cluster.stop()
+
+
+def start_without(cluster, node, *left_out, **options):
+    command = [each for each in cluster._command(node) if each.partition("=")[0] not in left_out]
+    node.process = Process(node.name, command, log=node.log, **options)
+    node.start()
+
+
+def put(node, key):
+    with BlockingClient(node.endpoint, timeout=EXIT_S) as client:
+        client.put(key, "")
+
+
+def test_by_default_an_empty_majority_waits_for_the_member_that_is_down(cluster):
+    survivor, *others = cluster.nodes
+    for node in cluster.nodes:
+        start_without(cluster, node, "--initial-cluster-state")
+    put(survivor, "key")
+    survivor.process.terminate()
+    lose(*others)
+    for node in others:
+        node.log.write_text("")
+        start_without(cluster, node, "--initial-cluster-state")
+    wait_for_line(cluster, others, f"'{survivor.name}': '{survivor.peer_url}")
+    time.sleep(3)  # longer than a majority waits for stragglers
+    assert not any("serving" in node.log.read_text() for node in others)
+    for node in others:  # the remedy for a first start
+        node.process.terminate()
+        start(cluster, node, "--initial-cluster-state=new")
+    cluster.wait_ready(others)
+
+
+def grow_from_one(cluster, *flags):
+    first, *others = cluster.nodes
+    start(cluster, first, *flags)
+    put(first, "key")
+    for node in others:
+        start(cluster, node, AUTO)
+        cluster.wait_ready([first, node])
+    cluster.wait_ready()
+
+
+def test_the_first_member_of_a_grown_cluster_does_not_serve_an_empty_store(cluster):
+    first = cluster.nodes[0]
+    alone = f"--initial-cluster={first.name}={first.peer_url}"
+    grow_from_one(cluster, alone)
+    lose(first)
+    for _ in range(2):
+        start(cluster, first, alone)
+        assert first.process.wait_for_end(EXIT_S) == 2
+        assert "--initial-cluster-state auto" in first.process.log_tail()
+        for node in cluster.nodes[1:]:  # the second refusal does not need them
+            node.pause()
+    for node in cluster.nodes[1:]:
+        node.resume()
+    lose(first)
+    start(cluster, first, AUTO)
+    cluster.wait_ready()
+    assert keys(first) == [b"key"]
+
+
+def test_a_new_lone_member_keeps_its_data_once_the_earlier_members_have_stopped(cluster):
+    first, second, third = cluster.nodes
+    alone = f"--initial-cluster={first.name}={first.peer_url}"
+    grow_from_one(cluster, alone)
+    second.kill()
+    lose(first, third)
+    start(cluster, first, alone)
+    put(first, "later")
+    second.start()
+    assert first.process.wait_for_end(EXIT_S) == 2
+    assert f"delete {first.data / MARK}" in first.process.log_tail()
+    second.kill()
+    (first.data / MARK).unlink()
+    first.start()
+    cluster.wait_ready([first])
+    assert keys(first) == [b"later"]
+
+
+def test_a_first_start_beyond_loopback_opens_no_client_port_beside_its_earlier_cluster(cluster):
+    hosts = [each.address for found in psutil.net_if_addrs().values() for each in found if each.family == socket.AF_INET]
+    host = next((each for each in hosts if not each.startswith("127.")), None) or pytest.skip("this machine lacks a network")
+    for node in cluster.nodes:
+        node.peer_url = node.peer_url.replace("127.0.0.1", host)
+    first = cluster.nodes[0]
+    alone = f"--initial-cluster={first.name}={first.peer_url}"
+    grow_from_one(cluster, alone)
+    lose(first)
+    time.sleep(2)  # the others retry at their longest interval
+    first.log.write_text("")
+    start(cluster, first, alone)
+    assert first.process.wait_for_end(EXIT_S) == 2
+    assert "serving" not in first.log.read_text()
+
+
+def test_a_forgotten_force_new_cluster_harms_no_running_cluster(cluster):
+    first, *others = cluster.nodes
+    cluster.start()
+    put(first, "before")
+    first.process.terminate()
+    start(cluster, first, FORCE)
+    assert first.process.wait_for_end(EXIT_S) == 2
+    assert "still runs" in first.process.log_tail()
+    cluster.wait_ready(others)
+    lose(*others)
+    start(cluster, first, FORCE)
+    cluster.wait_ready([first])
+    for node in others:
+        start(cluster, node, AUTO)
+        cluster.wait_ready([first, node])
+    for node in cluster.nodes:  # as after a power failure: no other member responds
+        node.kill()
+    for node in cluster.nodes:
+        node.start()
+        wait_for_line(cluster, [first], f"{FORCE} is ignored")
+    cluster.wait_ready()
+    assert len(first.caller.ask(rpc.MemberListRequest(linearizable=True)).members) == 3
+    lose(*others)
+    for flags in ([], [FORCE]):
+        first.process.terminate()
+        first.log.write_text("")
+        start(cluster, first, *flags)
+        wait_for_line(cluster, [first], "serving")
+    cluster.wait_ready([first])
+    assert keys(first) == [b"before"]
+
+
+def test_data_of_etcd_in_its_default_directory_is_not_overlooked(cluster, tmp_path, monkeypatch):
+    node = cluster.nodes[0]
+    monkeypatch.chdir(tmp_path)
+    wal = tmp_path / f"{node.name}.etcd" / "member" / "wal"
+    for has_etcd in (False, True):  # a member that already has its own data keeps it
+        if has_etcd:
+            wal.mkdir(parents=True)
+        start_without(cluster, node, "--data-dir", "--initial-cluster")
+        put(node, str(has_etcd))
+        assert len(keys(node)) == 1 + has_etcd
+        node.process.terminate()
+    Path(f"{node.name}.raftkv").rename("moved")
+    node.start()
+    assert node.process.wait_for_end(EXIT_S) == 1
+    assert f"{node.name}.etcd holds data of etcd" in node.process.log_tail()
+    assert not Path(f"{node.name}.raftkv").exists()
+
+
+@pytest.mark.parametrize("prefix", ["", "peer-"])
+def test_certificates_cannot_be_required_of_plain_listeners(tmp_path, prefix):
+    error = raftkv([], "serve", f"--{prefix}client-cert-auth", "--listen-client-urls=http://192.0.2.1:1", cwd=tmp_path, code=2)
+    assert f"--{prefix}client-cert-auth: " in error
+    assert "https://" in error
+
+
+def test_sigusr1_during_the_start_does_not_kill_a_member(cluster):
+    node = cluster.nodes[0]
+    flags = [each for each in cluster._command(node) if each.startswith("--") and not each.startswith("--initial-cluster=")]
+    at_import = "import os, sys; sys.addaudithook(lambda event, names: event == 'import' and names[0] == 'click' and os.kill(os.getpid(), %d))"
+    program = f"{at_import % signal.SIGUSR1}; from raftkv_cli.main import main; main()"
+    node.process = Process(node.name, [sys.executable, "-c", program, "serve", *flags], log=node.log)
+    node.start()
+    cluster.wait_ready([node])
+
+
+def test_an_idle_member_starts_no_threads(raftkv_node):
+    process = psutil.Process(raftkv_node.nodes[0].process.pid)
+    seen, ends_at = set(), CLOCK.now() + 2.5
+    first = {each.id for each in process.threads()}
+    while CLOCK.now() < ends_at:
+        seen |= {int(each.name) for each in Path(f"/proc/{process.pid}/task").iterdir()}
+    assert seen <= first
