@@ -232,6 +232,11 @@ class ServerConfig:
     cors: str = _option(
         "", "Comma-separated origins, as http://host:port, whose web pages may use the JSON API; `*` allows all. Default: none."
     )
+    host_whitelist: str = _option(
+        "",
+        "Comma-separated host names that HTTP requests without TLS may use, beside addresses, localhost and this member's own names; "
+        "`*` allows all. Default: only listeners on loopback check the name.",
+    )
     enable_grpc_gateway: bool = _option(True, "Serve the JSON API under /v3/. The dashboard needs it for changes.")
     auto_tls: bool = _option(False, "Serve clients with a self-signed certificate, which encrypts but does not authenticate.")
     peer_cert_file: Path | None = _option(None, "Certificate chain for other members, PEM.")

@@ -9,6 +9,14 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} members do not respond"
           description: Run `raftkv doctor`, then restart or replace the members.
+      # A member without a scrape target, such as a Pending pod, has no `up` series.
+      - alert: RaftkvMemberUnreachable
+        expr: min without (instance, pod, Local) (etcd_network_active_peers{job=~".*etcd.*"}) == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: another member cannot reach member {{ $labels.Remote }}"
+          description: Run `raftkv doctor`, then restart or replace that member.
       - alert: RaftkvInsufficientMembers
         expr: sum without (instance, pod) (up{job=~".*etcd.*"} == bool 1) < ((count without (instance, pod) (up{job=~".*etcd.*"}) + 1) / 2)
         for: 1m

@@ -217,16 +217,17 @@ def test_doctor_names_the_ca_or_its_own_certificate_before_and_after_the_expiry(
     assert "certificate" not in late
 
 
-def test_doctor_reports_a_cross_signed_issuer_only_if_its_chain_needs_it(start_cluster, tmp_path):
-    root, former = issue("root", 900), issue("former", 900)
-    server = write(tmp_path / "server", issue("server", 365, root), issue("root", 5, former, key=root.key))
+@pytest.mark.parametrize(("name", "shown"), [("root", "root"), ('Example, "Inc."', r"Example\, \"Inc.\"")])
+def test_doctor_reports_a_cross_signed_issuer_only_if_its_chain_needs_it(start_cluster, tmp_path, name, shown):
+    root, former = issue(name, 900), issue("former", 900)
+    server = write(tmp_path / "server", issue("server", 365, root), issue(name, 5, former, key=root.key))
     cluster = start_cluster(SecureCluster, options={"cert-file": str(server), "key-file": f"{server}.key"})
 
     def findings(trusted):
         return examine(f"--cacert={write(tmp_path / 'ca', trusted)}", endpoints=[f"https://{cluster.endpoints[0]}"])[1]
 
     assert not {"certificate-authority", "unreachable"} & set(findings(root))
-    assert "'CN=root', expires in 5.0 days" in findings(former)["certificate-authority"]["problem"]
+    assert f"{f'CN={shown}'!r}, expires in 5.0 days" in findings(former)["certificate-authority"]["problem"]
 
 
 async def test_near_the_quota_doctor_names_the_share_of_closed_jobs(start_cluster):

@@ -20,7 +20,6 @@ def test_every_listed_flag_is_accepted() -> None:
     [
         ("--discovery-srv=example.org", "--discovery-srv: not supported by raftkv. Use `--initial-cluster`"),
         ("--wal-dir=/wal", "--wal-dir: not supported by raftkv. Log and state are in one database"),
-        ("--host-whitelist=a.example", "--host-whitelist: not supported by raftkv. Every `Host` is served"),
     ],
 )
 def test_unsupported_flags_are_rejected_with_the_reason(flag: str, reason: str) -> None:

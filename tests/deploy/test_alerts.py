@@ -44,6 +44,7 @@ FAR = {r'node1.*le="(0\.4096|0\.8192|1\.6384|\+Inf)"': "1000+60"}
 # growth in a minute; all other series keep the value that the node reported. node1 to node3 are one cluster, `other` is a second one.
 CASES = {
     "MembersDown": ([{"node1": "0+0"}], [{}]),
+    "MemberUnreachable": ([{"active_peers.*node[12]": "0+0"}], [{}]),
     "InsufficientMembers": ([{"node[12]": "0+0"}], [{"node1": "0+0"}]),
     "NoLeader": ([{"node1": "0+0"}], [{}]),
     "LeaderChanges": ([{"node1": "0+1"}], [{"node": "50+0.1"}]),

@@ -104,7 +104,8 @@ def test_compose_starts_three_members() -> None:
         config = settings_of(service["command"][1:], **variables)
         assert config.name == name == service["hostname"]
         assert service["volumes"] == [f"{name}:{config.data_dir}"]
-        assert [port.rsplit(":", 2)[0] for port in service["ports"]] == ["${PUBLISH_ADDRESS:-}"]
+        assert [port.rsplit(":", 2)[0] for port in service["ports"]] == ["${PUBLISH_ADDRESS:-127.0.0.1}"]
+        assert config.host_whitelist
     assert set(composed["volumes"]) == set(composed["services"])
 
 

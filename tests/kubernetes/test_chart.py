@@ -79,12 +79,15 @@ def test_a_name_that_is_too_long_for_the_cron_job_is_refused():
     assert "at most 45 characters" in helm("template", "k" * 46, CHART).stderr
 
 
-@pytest.mark.parametrize("values", [(), (SECURE,)], ids=["plain", "secure"])
+@pytest.mark.parametrize(
+    "values", [(), (SECURE,), ("--set=auth.rootPasswordSecretName=root",)], ids=["plain", "secure", "login"]
+)
 def test_the_service_monitor_selects_one_service_and_a_port_of_it(values):
     *others, monitor = objects("--set=serviceMonitor.enabled=true", "--no-hooks", *values)
     wanted = monitor["spec"]["selector"]["matchLabels"].items()
     (service,) = (each for each in others if wanted <= each["metadata"].get("labels", {}).items())
     assert monitor["spec"]["endpoints"][0]["port"] in {port["name"] for port in service["spec"]["ports"]}
+    assert monitor["spec"]["endpoints"][0]["port"] == ("metrics" if values else "client")
 
 
 @pytest.mark.exhaustive

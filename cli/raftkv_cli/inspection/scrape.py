@@ -22,7 +22,9 @@ class Scrape:
         """Parses Prometheus' text format. Ignores lines that it cannot parse."""
         samples: dict[str, list[tuple[Labels, float]]] = {}
         for name, labels, value in _SAMPLE.findall(text):
-            samples.setdefault(name, []).append((dict(_LABEL.findall(labels)), float(value)))
+            samples.setdefault(name, []).append(
+                ({label: _unescaped(text) for label, text in _LABEL.findall(labels)}, float(value))
+            )
         return cls(samples)
 
     def value(self, name: str, *, default: float = 0.0, **labels: str) -> float:
@@ -52,3 +54,7 @@ class Scrape:
     def label(self, name: str, label: str) -> str:
         """Returns a label of an info metric."""
         return next((found.get(label, "") for found, _ in self.each(name)), "")
+
+
+def _unescaped(text: str) -> str:
+    return re.sub(r"\\(.)", lambda found: "\n" if found[1] == "n" else found[1], text)

@@ -123,11 +123,7 @@ ETCD_FLAGS = (
         note="A member's certificate must name the host of its peer URL.",
         harmless=("", "false"),
     ),
-    _refused(
-        "host-whitelist",
-        note="Every `Host` is served. Against DNS rebinding, use TLS or authentication.",
-        harmless=("", "*"),
-    ),
+    _same("host-whitelist", note="Listeners on loopback check `Host` by default; etcd's default is `*`."),
     _same("cors", note="Default: none; etcd's is `*`."),
     # Authentication
     _same("auth-token", "auth-token-ttl", "bcrypt-cost"),

@@ -22,6 +22,7 @@ from aiohttp.web import BaseRequest, Response, Server, StreamResponse
 
 from raftkv.server.gateway.call import CallDependencies, GatewayCall
 from raftkv.server.gateway.headers import cors_headers
+from raftkv.server.gateway.hosts import HostCheck
 from raftkv.server.gateway.paths import current_path
 from raftkv.server.gateway.responses import CORS, not_allowed, send, text_response
 from raftkv.server.gateway.routes import routes
@@ -47,13 +48,14 @@ class Gateway:
         methods: Iterable[RpcMethod],
         pages: Mapping[str, Page],
         *,
-        metrics: Callable[[], bytes],
+        metrics: Callable[[BaseRequest], Awaitable[Callable[[], bytes]]],
         max_message_bytes: int,
         hooks: Hooks | None = None,
         origins: Collection[str] = (),
+        hosts: HostCheck | None = None,
         on_drain: Callable[[], None] = lambda: None,
     ) -> None:
-        """`metrics` creates the response to a scrape; it runs in a thread. Pages of `origins` may use the API. `drain` calls
+        """`metrics` returns the function that answers a scrape in a thread. Pages of `origins` may use the API. `drain` calls
         `on_drain`, which must end pages that are streams.
 
         Raises:
@@ -63,6 +65,7 @@ class Gateway:
         self._pages = {**pages, "/metrics": self._scrape}
         self._metrics = metrics
         self._origins = origins
+        self._hosts = hosts
         self._on_drain = on_drain
         self._worker = ThreadPoolExecutor(1, "raftkv-gateway", initializer=block_sigusr1)
         self._worker.submit(bool)  # starts the thread now, because the limit of threads may be reached at the first scrape
@@ -128,14 +131,19 @@ class Gateway:
             if not self._calls:
                 self._idle.set()
 
-    async def _scrape(self, request: BaseRequest) -> Response:  # noqa: ARG002 (the signature of pages)
-        text = await asyncio.get_running_loop().run_in_executor(self._worker, self._metrics)
+    async def _scrape(self, request: BaseRequest) -> Response:
+        text = await asyncio.get_running_loop().run_in_executor(self._worker, await self._metrics(request))
         return text_response(text, headers={"Content-Type": METRICS_TYPE})
 
     async def _dispatch(self, request: BaseRequest) -> StreamResponse:
         path = current_path(request.path)
         allowed = cors_headers(request.headers, self._origins)
         CORS.set(allowed)
+        if refusal := self._hosts and self._hosts.refusal(request):
+            response = text_response(refusal, HTTPStatus.MISDIRECTED_REQUEST)
+            response.force_close()
+            await send(request, response)
+            return response
         if allowed and request.method == HTTPMethod.OPTIONS:
             response = text_response("")
             await send(request, response)

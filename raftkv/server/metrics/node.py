@@ -24,6 +24,18 @@ from raftkv.server.metrics.sources import Sources
 from raftkv.server.metrics.state import state_samples
 from raftkv.server.rpc.downgrades import API_VERSION, STORAGE_VERSION
 
+_NAMING_LABELS = frozenset({"training_job", "prefix", "role"})
+
+
+class _WithoutNames(Collector):
+    def __init__(self, registry: CollectorRegistry) -> None:
+        self._registry = registry
+
+    def collect(self) -> Iterator[Metric]:
+        for family in self._registry.collect():
+            if all(_NAMING_LABELS.isdisjoint(sample.labels) for sample in family.samples):
+                yield family
+
 
 class NodeMetrics(Collector):
     """The Prometheus registry of a node and its process."""
@@ -37,6 +49,10 @@ class NodeMetrics(Collector):
     def text(self) -> bytes:
         """Returns the response to a scrape. Takes milliseconds, so it must not run on the event loop."""
         return generate_latest(self._registry)
+
+    def text_without_names(self) -> bytes:
+        """As `text`, without the series that name jobs, prefixes or roles."""
+        return generate_latest(_WithoutNames(self._registry))
 
     def describe(self) -> list[Metric]:
         """Returns nothing, so that the registry does not collect metrics when it is created."""

@@ -2,11 +2,12 @@
 
 import asyncio
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 import structlog
+from aiohttp.web import BaseRequest
 
 from raftkv import __version__
 from raftkv.clock import unix_time
@@ -15,6 +16,7 @@ from raftkv.errors import ConfigError, RequestError
 from raftkv.pb.rpc import NOSPACE, AlarmRequest
 from raftkv.server.gateway.gateway import Gateway
 from raftkv.server.gateway.health import HealthPages
+from raftkv.server.gateway.hosts import HostCheck
 from raftkv.server.http2.options import Hooks
 from raftkv.server.http2.server import GrpcServer
 from raftkv.server.metrics.calls import CallCounts
@@ -23,7 +25,7 @@ from raftkv.server.metrics.growth import Growth
 from raftkv.server.metrics.health import HealthCounts
 from raftkv.server.metrics.node import NodeMetrics
 from raftkv.server.metrics.sources import Sources
-from raftkv.server.node.addresses import listening_urls
+from raftkv.server.node.addresses import is_loopback, listening_urls
 from raftkv.server.node.component_settings import (
     certificate_files,
     ensure_certificate,
@@ -42,6 +44,7 @@ from raftkv.server.rpc.services import services
 from raftkv.server.rpc.tracing_interceptor import traced
 from raftkv.server.state.command import ALARM, body
 from raftkv.server.ui import Dashboard
+from raftkv.server.ui.api import QueryAuthorizer
 from raftkv.tls import ServerTLS, TLSSettings
 from raftkv.tracing import Recorder, Sampling
 
@@ -72,14 +75,17 @@ class ClientServer:
         hooks = Hooks(started=calls.started, handled=calls.handled, received=calls.received, sent=calls.sent)
         dashboard = Dashboard(sources, node.authentication.authorizer, methods, clock=node.clock, unix_time=unix_time)
         dashboard.start()
-        health, metrics = HealthPages(node.replica, sources.health).pages(), NodeMetrics(sources).text
+        health, hosts = HealthPages(node.replica, sources.health).pages(), _host_check(config)
+        self._metrics = NodeMetrics(sources)
+        self._logins = QueryAuthorizer(node.replica, node.authentication.authorizer)
         gateway = Gateway(
             methods if config.enable_grpc_gateway else (),
             {**health, **dashboard.pages()},
-            metrics=metrics,
+            metrics=self._metrics_for_client,
             max_message_bytes=options.max_message_bytes,
             hooks=hooks,
             origins=parse_words(config.cors),
+            hosts=hosts,
             on_drain=dashboard.stop,
         )
         server = GrpcServer(methods, options=options, hooks=hooks, http1=None if http_apart else gateway.protocol)
@@ -90,10 +96,22 @@ class ClientServer:
         if http_apart:
             self._servers["listen-client-http-urls"] = GrpcServer((), options=options, http1=gateway.protocol)
         if config.listen_metrics_urls:
-            monitoring = Gateway((), health, metrics=metrics, max_message_bytes=options.max_message_bytes)
+            monitoring = Gateway(
+                (), health, metrics=self._all_metrics, max_message_bytes=options.max_message_bytes, hosts=hosts
+            )
             self._gateways.append(monitoring)
             options = replace(options, max_connections=MAX_MONITORING_CONNECTIONS)
             self._servers["listen-metrics-urls"] = GrpcServer((), options=options, http1=monitoring.protocol)
+
+    async def _metrics_for_client(self, request: BaseRequest) -> Callable[[], bytes]:
+        try:
+            await self._logins.admit(request)
+        except RequestError:
+            return self._metrics.text_without_names
+        return self._metrics.text
+
+    async def _all_metrics(self, _request: BaseRequest) -> Callable[[], bytes]:
+        return self._metrics.text
 
     async def listen(self) -> None:
         """Starts to serve.
@@ -121,6 +139,12 @@ class ClientServer:
             parts: tuple[GrpcServer | Gateway, ...] = (*self._servers.values(), *self._gateways)
             for part in parts:
                 tasks.create_task(part.stop(grace_s))
+
+
+def _host_check(config: ServerConfig) -> HostCheck:
+    listening = [url for urls in config.listen_urls.values() for url in urls]
+    names = [url.host for url in (*listening, *config.client_urls, *config.peer_urls)]
+    return HostCheck(parse_words(config.host_whitelist), names, {url.port for url in listening if is_loopback(url.host)})
 
 
 def _methods(node: Node, config: ServerConfig, max_connections: int) -> list[RpcMethod]:

@@ -108,6 +108,10 @@ class Handlers:
             raise
 
 
+async def scrape(_request):
+    return lambda: b"up 1\n"
+
+
 class Running:
     """The running servers."""
 
@@ -124,7 +128,7 @@ class Running:
             crashed=lambda _method, error: self.crashes.append(error),
         )
         self.gateway = Gateway(
-            served, pages or {}, metrics=lambda: b"up 1\n", max_message_bytes=MAX_MESSAGE_BYTES, hooks=hooks, origins=origins
+            served, pages or {}, metrics=scrape, max_message_bytes=MAX_MESSAGE_BYTES, hooks=hooks, origins=origins
         )
         self.server = GrpcServer(
             served, options=ServerOptions(max_message_bytes=MAX_MESSAGE_BYTES), hooks=hooks, http1=self.gateway.protocol

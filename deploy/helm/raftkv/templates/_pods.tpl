@@ -13,9 +13,9 @@
 {{ .Release.Name }}-peers{{ if .Values.tls.secretName }}.{{ .Release.Namespace }}.svc{{ end }}
 {{- end }}
 
-{{/* The port for probes and Prometheus, which have no client certificate. */}}
+{{/* The port for probes and Prometheus, which have neither a client certificate nor a login. */}}
 {{- define "raftkv.healthPort" -}}
-{{ if .Values.tls.secretName }}metrics{{ else }}client{{ end }}
+{{ if or .Values.tls.secretName .Values.auth.rootPasswordSecretName }}metrics{{ else }}client{{ end }}
 {{- end }}
 
 {{- define "raftkv.pod" -}}

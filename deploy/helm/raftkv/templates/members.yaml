@@ -26,7 +26,7 @@ spec:
       labels: {{ include "raftkv.labels" . }}
       annotations:
         prometheus.io/scrape: "true"
-        prometheus.io/port: "{{ if $tls }}2381{{ else }}2379{{ end }}"
+        prometheus.io/port: "{{ if or $tls $auth }}2381{{ else }}2379{{ end }}"
     spec:
       {{- include "raftkv.pod" . | nindent 6 }}
       # A stop transfers leadership and completes open calls within 5 s, so no preStop hook is needed.
@@ -75,8 +75,10 @@ spec:
             {{- if $auth }}
             - --root-password-file=/etc/root/password
             {{- end }}
-            {{- if $tls }}
+            {{- if or $tls $auth }}
             - --listen-metrics-urls=http://0.0.0.0:2381
+            {{- end }}
+            {{- if $tls }}
             - --cert-file=/etc/raftkv/tls.crt
             - --key-file=/etc/raftkv/tls.key
             - --trusted-ca-file=/etc/raftkv/ca.crt
@@ -91,7 +93,7 @@ spec:
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
-            {{- if $tls }}
+            {{- if or $tls $auth }}
             - {name: metrics, containerPort: 2381}
             {{- end }}
           startupProbe:

@@ -25,6 +25,6 @@ spec:
   ports:
     - {name: client, port: 2379, targetPort: client}
     - {name: peer, port: 2380, targetPort: peer}
-    {{- if .Values.tls.secretName }}
+    {{- if or .Values.tls.secretName .Values.auth.rootPasswordSecretName }}
     - {name: metrics, port: 2381, targetPort: metrics}
     {{- end }}
