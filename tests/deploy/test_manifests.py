@@ -128,6 +128,8 @@ def test_units_start_valid_commands() -> None:
     settings = tomllib.loads((DEPLOY / "systemd" / Path(file).name).read_text())
     config = settings_of([f"--{name}={value}" for name, value in settings.items()])
     assert config.data_dir == Path("/var/lib") / unit["Service"]["StateDirectory"]
+    assert {url.scheme for url in (*config.client_urls, *config.peer_urls)} == {"https"}
+    assert config.root_password_file
     assert unit["Service"]["LogsDirectory"] == "raftkv"
     unit.clear()
     unit.read(DEPLOY / "systemd" / "raftkv-backup.service")
