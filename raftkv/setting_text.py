@@ -3,6 +3,7 @@
 import os
 import re
 from fractions import Fraction
+from unicodedata import category
 
 _MARKS = "\ufeff\u200b\u2060"
 """Byte order marks and zero-width spaces, which editors and web pages leave around a value."""
@@ -44,8 +45,9 @@ def is_printable(text: str) -> bool:
 
 
 def has_stray_joiner(text: str) -> bool:
-    """Whether a joiner is outside a word, where it would make blanks, quotes or `~` part of the value."""
-    return re.search(rf"(^|[\s\"'\u201d\u2019~{_MARKS}])[{_JOINERS}]", text) is not None
+    """Whether a joiner touches no letter or emoji beyond ASCII. Then it may hide blanks, quotes, `~` or `$HOME`."""
+    touching = (text[max(0, found.start() - 1) : found.end() + 1] for found in re.finditer(f"[{_JOINERS}]+", text))
+    return not all(any(not each.isascii() and category(each)[0] in "LMNS" for each in around) for around in touching)
 
 
 def without_zero_width(text: str) -> str:
@@ -53,15 +55,15 @@ def without_zero_width(text: str) -> str:
     return "".join(each for each in text if each not in _MARKS + _JOINERS)
 
 
-def misplaced_data(path: str, file: str = "") -> str:
-    """Returns an error text if `path`, or its `file`, is missing, but the path exists without zero-width characters; otherwise ""."""
+def misplaced_data(path: str) -> str:
+    """For a path that has not been used yet. Returns an error text if it exists without zero-width characters; otherwise ""."""
     parts = path.split("/")
     for kept in range(len(parts)):  # the first parts may be the home or working directory, which kept such characters
         stripped = "/".join([*parts[:kept], *map(without_zero_width, parts[kept:])])
-        if stripped != path and os.path.exists(stripped) and not os.path.exists(os.path.join(path, file)):  # noqa: PTH110, PTH118 (pathlib loads slowly)
+        if stripped != path and os.path.exists(stripped):  # noqa: PTH110 (pathlib loads slowly)
             return (
-                f"{path!r} has no data, but {stripped} exists, which raftkv 0.9 used instead: remove the zero-width characters from "
-                "the setting. If that data belongs to something else, choose another path"
+                f"{path!r} has not been used yet, but {stripped} exists, which raftkv 0.9 used instead: write that path, or move its "
+                "data here. If that data belongs to something else, move it away or choose another path"
             )
     return ""
 

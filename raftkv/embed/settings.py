@@ -93,7 +93,8 @@ def embed_settings(job: str, access: Access, given: Mapping[str, Any], label: Ca
     for name in ("embed_dir", "embed_checkpoint_list"):
         if has_stray_joiner(options.text(name)):
             raise ConfigError(f"{label(name)}: {options.text(name)!r} has zero-width characters: remove them")
-        if problem := misplaced_data(_absolute(options.text(name))):
+        path = _absolute(options.text(name))
+        if (problem := misplaced_data(path)) and not Path(path).exists():
             raise ConfigError(f"{label(name)}: {problem}")
     return EmbedSettings(
         job=job,

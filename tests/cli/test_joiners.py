@@ -11,7 +11,7 @@ from raftkv.embed.member import free_ports
 from raftkv.embed.settings import embed_settings
 from raftkv.errors import ConfigError
 from raftkv_cli.commands.serve import serve
-from tests.cli.commands import raftkv
+from tests.cli.commands import raftkv, restart
 
 JOINED, STRIPPED = "نامه\N{ZERO WIDTH NON-JOINER}ای", "نامهای"
 
@@ -20,7 +20,9 @@ def config_of(*flags):
     return ServerConfig(**serve.make_context("serve", list(flags)).params)
 
 
-@pytest.mark.parametrize("name", [JOINED, "അവന്\N{ZERO WIDTH JOINER}"], ids=["inside", "at the end"])
+@pytest.mark.parametrize(
+    "name", [JOINED, "അവന്\N{ZERO WIDTH JOINER}", "PDF\u200c" + STRIPPED, "👩\u200d🔬"], ids=["inside", "end", "suffix", "emoji"]
+)
 def test_names_that_differ_in_a_joiner_have_different_directories(name):
     config = config_of(f"--name={name}", f"--initial-cluster={name}=http://127.0.0.1:2380", f"--initial-cluster-token={name}")
     config.check_initial_cluster()
@@ -33,7 +35,20 @@ def test_other_invisible_characters_inside_a_name_are_shown():
 
 
 @pytest.mark.parametrize(
-    "text", ['"data"@', "@'data'", "\u201cdata\u201d@", "data @", "@ data", "@", "@~/data", "~@/data", '"@"']
+    "text",
+    [
+        '"data"@',
+        "@'data'",
+        "\u201cdata\u201d@",
+        "data @",
+        "@ data",
+        "@",
+        "@~/data",
+        "~@/data",
+        "$HOME@/data",
+        "${HO@ME}/data",
+        '"@"',
+    ],
 )
 def test_a_joiner_that_hides_quotes_blanks_or_the_home_directory_is_refused(text):
     text = text.replace("@", "\N{ZERO WIDTH NON-JOINER}")
@@ -76,6 +91,23 @@ def test_an_embedded_member_keeps_the_data_that_is_in_the_directory_without_join
     for name, value in ((STRIPPED, None), (JOINED, b"value")):  # once both have data, they are different members
         with member(name) as each, each.blocking_client() as client:
             assert getattr(client.get("key"), "value", None) == value
+
+
+@pytest.mark.slow
+def test_a_restored_copy_does_not_replace_the_directory_without_joiners(raftkv_node, tmp_path):
+    """0.9 restored to the path with the joiners, and went on to serve the one without."""
+    (node,) = raftkv_node.nodes
+    raftkv([node], "snapshot", "save", tmp_path / "backup")
+    member = [f"--name={node.name}", f"--initial-cluster={node.name}={node.peer_url}", f"--data-dir={tmp_path / JOINED}"]
+    raftkv([], "snapshot", "restore", tmp_path / "backup", *member, f"--initial-advertise-peer-urls={node.peer_url}")
+    node.kill()
+    node.data.rename(tmp_path / STRIPPED)
+    restart(node, *member)
+    assert node.process.wait_for_end(30) == 2
+    assert f"{STRIPPED} exists" in node.process.log_tail()
+    (tmp_path / STRIPPED).rename(tmp_path / "aside")
+    node.start()
+    raftkv_node.wait_ready()
 
 
 def test_a_job_does_not_start_anew_beside_the_list_of_checkpoints_without_joiners(tmp_path):

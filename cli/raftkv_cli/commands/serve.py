@@ -232,7 +232,7 @@ def serve(context: click.Context, /, **settings: Any) -> None:
         of_etcd = Path(f"{config.name}.etcd")
         if config.data_dir is None and (of_etcd / "member").exists() and not (config.directory / CURRENT).exists():
             config = replace(config, data_dir=of_etcd)
-        if problem := misplaced_data(str(config.directory), CURRENT):
+        if not (config.directory / CURRENT).exists() and (problem := misplaced_data(str(config.directory))):
             raise click.UsageError(f"--{'data-dir' if config.data_dir else 'name'}: {problem}")
         for line in config.unlikely_values():
             click.echo(f"Warning: {_with_file(context, line)}", err=True)

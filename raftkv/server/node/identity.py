@@ -24,8 +24,9 @@ from raftkv.server.replica.bootstrap import (
 )
 from raftkv.server.state.members import Members
 from raftkv.server.storage.engine import Engine
-from raftkv.server.storage.identity import Identity, read_identity
+from raftkv.server.storage.identity import Identity, read_directory_ids, read_identity
 from raftkv.server.storage.overlay import Overlay
+from raftkv.setting_text import misplaced_data
 from raftkv.tls import ClientTLS
 
 log = structlog.get_logger(__name__)
@@ -40,6 +41,8 @@ async def load_or_create_identity(engine: Engine, config: ServerConfig) -> Ident
     """
     found = read_identity(engine)
     if found is not None:
+        if not read_directory_ids(engine) and (problem := misplaced_data(str(config.directory))):  # restored, and never started
+            raise ConfigError(f"--data-dir: {problem}")
         if config.force_new_cluster:
             await force_once(engine, config, found)
         else:
