@@ -96,7 +96,7 @@ def test_the_way_back_from_a_lockout(start_cluster, tmp_path, monkeypatch):
     restart(node, *serve[3:])
     cluster.wait_until(lambda: "clients=https" in node.log.read_text(), "the node serves with TLS")
     raftkv([], *disable)
-    restart(node, "--listen-client-urls", node.client_url)
+    restart(node, "--listen-client-urls", node.client_url, "--client-cert-auth=false")
     cluster.wait_ready()
     follow_advice(nodes, raftkv(nodes, "user", "passwd", "root", text=b"new\nnew\n", code=1), text=b"new\nnew\n")
     raftkv(nodes, "auth", "enable")

@@ -1,5 +1,6 @@
 """A node opens the data and the backups of each release, and has the metrics of the last one."""
 
+import json
 import shutil
 import urllib.request
 
@@ -29,7 +30,10 @@ def state_of(node):
 
 
 def metrics_of(node):
-    with urllib.request.urlopen(f"{node.client_url}/metrics", timeout=30) as response:
+    login = b'{"name": "root", "password": "secret"}'
+    with urllib.request.urlopen(f"{node.client_url}/v3/auth/authenticate", login, timeout=30) as response:
+        request = urllib.request.Request(f"{node.client_url}/metrics", headers={"Authorization": json.load(response)["token"]})
+    with urllib.request.urlopen(request, timeout=30) as response:
         families = list(text_string_to_metric_families(response.read().decode()))
     labels = {(family.name, label) for family in families for sample in family.samples for label in sample.labels}
     return labels | {(family.name, family.type) for family in families}

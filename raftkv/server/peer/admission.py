@@ -101,9 +101,9 @@ class Admission:
     def _unknown(self, source: int, transport: asyncio.BaseTransport) -> str:
         member = {member.ID: member for member in self._members()}.get(source)
         if member is None:
-            self.request_members()
             if not self._bad_certificate(transport, None):
                 self.on_unknown()
+            self.request_members()
             return f"{source:x} is not a member of the cluster, as far as member {self._this.node_id:x} knows"
         return self._bad_certificate(transport, member)
 

@@ -105,7 +105,9 @@ async def gateway(client):
 async def leave_gateway_stream(client, *, watches, unsent_bytes):
     body = json.dumps(WATCH) * watches
     reader, writer = await asyncio.open_connection(*client.endpoints[0].split(":"))
-    writer.write(f"POST /v3/watch HTTP/1.1\r\nHost: node\r\nContent-Length: {len(body) + unsent_bytes}\r\n\r\n{body}".encode())
+    writer.write(
+        f"POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body) + unsent_bytes}\r\n\r\n{body}".encode()
+    )
     assert b"200 OK" in await reader.readline()
     writer.close()
 

@@ -220,7 +220,7 @@ def test_the_number_of_open_streams_is_limited(cluster: ServerCluster) -> None:
         status = b""
         while status != b"HTTP/1.1 200":
             stream = closing.enter_context(socket.create_connection((host, int(port))))
-            stream.sendall(b"GET /ui/api/live?topic=session HTTP/1.1\r\nHost: a\r\n\r\n")
+            stream.sendall(b"GET /ui/api/live?topic=session HTTP/1.1\r\nHost: localhost\r\n\r\n")
             status = stream.recv(12)
 
     with ExitStack() as closing:
