@@ -261,11 +261,8 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
     def release(self) -> bool:
         """Releases what this thread has acquired through this object. Returns whether it has ended a hold.
 
-        If the thread holds nothing, this releases what another one has acquired, as after `to_thread(lock.acquire)`. So a second
-        call may end the hold of another caller: on a shared object, use `held.release()`.
-
         Raises:
-            NotHolderError: The thread holds nothing, and the call may not be meant for the hold of the other one.
+            NotHolderError: Only another thread has a hold, as after `to_thread(lock.acquire)`. Call `release` of that result.
         """
         held = self._inner._callers.to_release(current_owner())
         if held is None:
@@ -282,16 +279,13 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
         block = thread_block()
         held = None
         try:
-            self._inner._callers.waiting.add(block)
             held = self.acquire()
             held._begin_block(block)
             self._blocks.enter(threading.get_ident(), (held, block))
-            self._inner._callers.waiting.discard(block)
         except BaseException:
             if held is not None:
                 self._blocks.discard((held, block))
                 abandon(held._inner, block)
-            self._inner._callers.waiting.discard(block)
             raise
         return held
 

@@ -364,9 +364,9 @@ class Client(
     async def _end_with_loop(self) -> None:
         """Called when the event loop is about to close. Revokes the leases, which count as lost from now on."""
         dispatcher = self._get_dispatcher()
-        self._sessions.abandon()
+        at_work = await self._sessions.abandon()
         await self._sessions.finish_undoing()
-        leases = HELD_LEASES.of_client(self._revoke_at_exit)
+        leases = [lease for lease in HELD_LEASES.of_client(self._revoke_at_exit) if lease not in at_work]
         with suppress(TimeoutError, RuntimeError):  # RuntimeError: at exit, no thread can be started to resolve names
             async with asyncio.timeout(REVOKE_TIMEOUT_S):
                 await self._revoke(dispatcher, leases)

@@ -11,7 +11,7 @@ from raftkv.recipes.caller import CALLING_THREAD, running_loop
 from raftkv.recipes.election import Leadership
 from raftkv.recipes.health import Watchdog
 from raftkv.recipes.signal import PROCESS_ENDS
-from raftkv.recipes.work import Block, Work, name_of
+from raftkv.recipes.work import Block, name_of
 
 Poller = asyncio.Task[Any] | threading.Thread
 MAX_NAMES = 3
@@ -54,8 +54,9 @@ class Pollers:
         if self.block is not None:
             self.active &= not self.block.work.declared
             self.block.work.remove(self.block)
-        self.block = _Polling(self, term._work)
-        Context().run(term._work.add, self.block)
+        block = _Polling(self)
+        Context().run(term._work.add, block)
+        self.block = block
 
     def at_work(self) -> list[Poller]:
         """The pollers that have not ended."""
@@ -71,14 +72,17 @@ class Pollers:
 class _Polling(Block):
     """All pollers. They are never cancelled, and a closed client does not keep its lease for them."""
 
-    def __init__(self, pollers: Pollers, work: Work) -> None:
+    def __init__(self, pollers: Pollers) -> None:
         super().__init__(None, None, main=False)
-        self.work = work
         self._pollers = pollers
 
     @property
     def busy(self) -> bool:
         return not (self.excused or self.overdue or self.work.declared) and bool(self._pollers.at_work())
+
+    @property
+    def outlives_loop(self) -> bool:
+        return False
 
     def excuse_caller(self) -> None:
         for each in self._pollers.at_work():

@@ -6,6 +6,7 @@ async with lock as held: ...         released at the end; if the lock is lost, t
 
 import asyncio
 from abc import ABC, abstractmethod
+from collections.abc import Coroutine
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -14,9 +15,9 @@ from typing import Any, Generic, TypeVar
 
 from raftkv.errors import LostError, NotAcquiredError, RequestError, SessionExpiredError
 from raftkv.recipes import arguments, key_names
+from raftkv.recipes.caller import current_owner, running_task
 from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.contenders import Contender
-from raftkv.recipes.dropped_cancellations import task_that_calls
 from raftkv.recipes.health import Health
 from raftkv.recipes.held import Held, describe
 from raftkv.recipes.log import ClientLogger
@@ -149,6 +150,11 @@ async def delete_after(putting: "asyncio.Task[Any]", session: Session, *keys: by
                 await session.give_up_key(key, attempt)
 
 
+def _caller() -> object:
+    """Read when the coroutine is created, because `wait_for`, `shield` and `gather` may run it in another task."""
+    return running_task() or current_owner()
+
+
 class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
     """Something that can be acquired and held. It can be acquired again, and by several tasks.
 
@@ -200,13 +206,13 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         """The clients to wait for."""
         return Waiters(self._prefix)
 
-    async def acquire(
+    def acquire(
         self,
         blocking: bool | None = None,  # noqa: FBT001   # as for the locks of threading
         timeout: float | None = None,
         *,
         owner: object = None,
-    ) -> AnyHeld:
+    ) -> Coroutine[Any, Any, AnyHeld]:
         """Waits until it is held. Release it with `release()` of the result or of this object.
 
         Args:
@@ -224,7 +230,9 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             ClientClosedError: The client was closed during the wait.
             WaitCancelledError: `cancel` was called.
         """
-        caller = owner or task_that_calls(Acquirable.acquire)
+        return self._acquire_for(owner or _caller(), owner, blocking=blocking, timeout=timeout)
+
+    async def _acquire_for(self, caller: object, owner: object, *, blocking: bool | None, timeout: float | None) -> AnyHeld:
         owner = owner or asyncio.current_task()
         identity = self._identity  # a semaphore or party returns a new one each time
         self._sessions.reject_reentry(identity, self.name, owner)
@@ -243,14 +251,11 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             return f"{NotAcquiredError(self.name)}: not acquired" if others else f"{self.name}: no response from the cluster"
 
         try:
-            with self._callers.acquiring():
-                async with self._unless_cancelled(), within(seconds or None, missing):
-                    held = await self._sessions.use(
-                        self._lease_options,
-                        lambda session: self._acquire_if_healthy(
-                            session, blocking=wait and seconds != 0, waiting_for=waiting_for
-                        ),
-                    )
+            async with self._unless_cancelled(), within(seconds or None, missing):
+                held = await self._sessions.use(
+                    self._lease_options,
+                    lambda session: self._acquire_if_healthy(session, blocking=wait and seconds != 0, waiting_for=waiting_for),
+                )
         except NotAcquiredError as error:
             if wait:
                 raise TimeoutError(str(error)) from None
@@ -268,16 +273,16 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             raise NotAcquiredError(self.name)
         return held
 
-    async def release(self, *, owner: object = None) -> bool:
+    def release(self, *, owner: object = None) -> Coroutine[Any, Any, bool]:
         """Releases what this task has acquired through this object. Returns whether it has ended a hold.
 
-        If the task holds nothing, this releases what another one has acquired, as after `create_task(lock.acquire())`. So a second
-        call may end the hold of another caller: on a shared object, use `held.release()`.
-
         Raises:
-            NotHolderError: The task holds nothing, and the call may not be meant for the hold of the other one.
+            NotHolderError: Only another task has a hold. Call `release` of the result of its `acquire`.
         """
-        held = self._callers.to_release(owner or task_that_calls(Acquirable.release))
+        return self._release_for(owner or _caller())
+
+    async def _release_for(self, caller: object) -> bool:
+        held = self._callers.to_release(caller)
         if held is None:
             return False
         was_held = not held.lost.announced

@@ -273,12 +273,9 @@ class Held:
             raise LostError(self.name, self.lost_reason)
 
     def _cancel_enclosing_blocks(self) -> None:
-        """Called before a LostError, on any thread. In a `gather`, it would end the block during the grace, but not the other tasks.
-
-        Any caller may work for the main block, because `run_in_executor` passes on no context.
-        """
+        """Called before a LostError, on any thread. In a `gather`, it would end the block during the grace, but not the other tasks."""
         if not self._over.done():
-            self._work.cancel(lambda block: (block.main or block.encloses_caller) and not block.is_caller)
+            self._work.cancel(lambda block: block.encloses_caller and not block.is_caller)
 
     def __reduce__(self) -> NoReturn:
         """Fails, because a process of its own does not hold this."""
@@ -362,6 +359,16 @@ class Held:
         if not self._stopping:
             self._stop()
         await self._deleted(inf)
+
+    @property
+    def _has_threads(self) -> bool:
+        """Whether its key must stay for work that outlives the event loop."""
+        return self._EXCLUSIVE and not self._over.done() and any(block.outlives_loop for block in self._work)
+
+    async def _finish_stopping(self) -> None:
+        """Called when the event loop ends, which has cancelled the wait of a planned end."""
+        if self._stopping:
+            await self._work.stopped(lambda _: self._has_threads)
 
     def _queue_release(self) -> None:
         """Called on the thread that releases, before the event loop gets the call. No new work begins, even after an interruption."""
@@ -568,7 +575,7 @@ class Held:
         self._end_watching()
         self.lost_reason = reason  # first, because a task on another thread reads it when it is cancelled
         for block in self._work:
-            block.cancel(self._work.keep_for_threads if reason == CLOSED else bool)
+            block.cancel(partial(self._work.keep_for_threads, has_key=reason == CLOSED))
         self._announce_loss(reason)
         if self._EXCLUSIVE:
             self._work.report_if_open(self._log_work_after_loss)

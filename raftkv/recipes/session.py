@@ -73,6 +73,11 @@ class SessionHold(Protocol):
     _EXCLUSIVE: bool
     _work: "Work"
 
+    @property
+    def _has_threads(self) -> bool: ...
+
+    async def _finish_stopping(self) -> None: ...
+
 
 class LeaseOptions(NamedTuple):
     """Times of a session's lease, in seconds."""

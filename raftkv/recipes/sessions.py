@@ -146,10 +146,18 @@ class Sessions:
         self._reset_if_replaced()
         return next((session for session in self._sessions.values() if session.lease == lease and session.usable), None)
 
-    def abandon(self) -> None:
-        """Called when the event loop ends, and with it all renewals."""
+    async def abandon(self) -> list[int]:
+        """Called when the event loop ends, and with it all renewals. First lets the planned ends wait for their threads.
+
+        Returns the leases under which threads still work. They must not be revoked yet.
+        """
+        sessions = list(self._sessions.values())
+        for held in [held for session in sessions for held in session.holds]:
+            await held._finish_stopping()
+        at_work = [session.lease for session in sessions if any(held._has_threads for held in session.holds)]
         for session in self._sessions.values():
             session.abandon()
+        return at_work
 
     # --- writes that the end of a lease does not undo
 

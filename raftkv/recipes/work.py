@@ -28,6 +28,8 @@ class Block:
         self.task = task
         self.thread = thread
         self.main = main
+        self.work: Work
+        """Set when it is added."""
         self.cancellable = True
         self.excused = False
         """It continues without the key."""
@@ -66,6 +68,11 @@ class Block:
     def needs_calling_thread(self) -> bool:
         """Whether it cannot end during the current call, which it makes itself or which blocks the thread of its event loop."""
         return not self.main and (self.is_caller or (self.thread is not None and self.thread == CALLING_THREAD.get()))
+
+    @property
+    def outlives_loop(self) -> bool:
+        """Whether the key must stay for it when the current thread's event loop ends."""
+        return self.running and not self.main and self.thread != threading.get_ident()
 
     def excuse_caller(self) -> None:
         """If it makes the current call, which ends the hold, it is not cancelled. A main block also gives up the key.
@@ -147,6 +154,7 @@ class Work:
 
     def add(self, block: Block) -> None:
         """As `enter`, for a thread, which must know its block even if a signal interrupts this call."""
+        block.work = self
         self._blocks.append(block)
         _ENCLOSING.set((*(each for each in _ENCLOSING.get() if each() is not None), ref(block)))
 
@@ -190,21 +198,29 @@ class Work:
             if block.busy and not block.spared and chosen(block):
                 block.cancel(self.keep_for_threads, again=False)
 
-    def keep_for_threads(self, block: Block) -> None:
-        """Called just before a block's task is cancelled, on its event loop. The calls in threads that this abandons become work."""
-        task, known = block.task, dict[int, Block]()
+    def keep_for_threads(self, block: Block, *, has_key: bool = True) -> None:
+        """Called just before a block's task is cancelled, on its event loop. The calls in threads that this abandons become work of
+        each hold that encloses them, because the cancellation also ends inner and outer blocks. Without `has_key`: of the others.
+        """
+        task, known = block.task, set[int]()
 
         def visit(calls: list[ThreadCall]) -> bool:
             if block not in self._blocks or not block.running or block.task is not task:
                 return False
             for call in calls:
-                if ref(block) in call.context.get(_ENCLOSING, ()) and id(call.context) not in known:
-                    known[id(call.context)] = abandoned = _AbandonedCall(call)
-                    self._blocks.append(abandoned)
-                    _call_on(self._loop, partial(self._remove_on_return, abandoned, is_first=True))
+                enclosing = [each() for each in call.context.get(_ENCLOSING, ())]
+                if block in enclosing and id(call.context) not in known:
+                    known.add(id(call.context))
+                    for each in enclosing:
+                        if each and each.task and each in each.work._blocks and (has_key or each.work is not self):
+                            each.work._keep_for(call)
             return True
 
         search_calls(visit)
+
+    def _keep_for(self, call: ThreadCall) -> None:
+        self._blocks.append(abandoned := _AbandonedCall(call))
+        _call_on(self._loop, partial(self._remove_on_return, abandoned, is_first=True))
 
     def _remove_on_return(self, block: _AbandonedCall, *, is_first: bool = False) -> None:
         """Polls, because no event reports the return. At the first time, a thread may be about to begin the call."""

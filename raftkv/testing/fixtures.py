@@ -67,6 +67,18 @@ def _export(cluster: "raftkv.testing.Cluster", patch: pytest.MonkeyPatch) -> Non
         patch.setenv(name, value)
 
 
+@pytest.fixture(autouse=True)
+def _raftkv_guard(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Also rejects the stray calls of a test's other fixtures. A plugin's autouse fixture begins before them, and ends after them."""
+    with pytest.MonkeyPatch.context() as patch:
+        if "raftkv_cluster" in request.fixturenames:
+            from raftkv.testing.stray_calls import reject_stray_calls  # noqa: PLC0415 (loads the client)
+
+            cluster = request.config.stash.get(_SESSION_CLUSTER, None)
+            reject_stray_calls(() if cluster is None else cluster.endpoints, patch)
+        yield
+
+
 @pytest.fixture
 def raftkv_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> "Iterator[raftkv.testing.Cluster]":
     """A new raftkv cluster, also named by RAFTKV_ENDPOINTS. `@pytest.mark.raftkv(nodes=3)` sets its size.
@@ -85,7 +97,7 @@ def raftkv_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPat
             stack.callback(cluster._clients_and_links.close)  # noqa: SLF001 (of this package)
             stack.callback(cluster.heal)
         _export(cluster, monkeypatch)
-        reject_stray_calls(cluster.endpoints, monkeypatch)
+        reject_stray_calls(cluster.endpoints, stack.enter_context(pytest.MonkeyPatch.context()))
         failures = request.session.testsfailed
         yield cluster
         if request.session.testsfailed > failures:

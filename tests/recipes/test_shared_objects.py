@@ -14,6 +14,13 @@ async def hold(lock):
         await settle(1000)
 
 
+async def acquire_in_another_task(lock):
+    async def acquire():
+        return await lock.acquire()
+
+    return await spawn(acquire())
+
+
 async def time_out(lock):
     with pytest.raises(TimeoutError):
         await spawn(lock.acquire(timeout=1))
@@ -43,13 +50,13 @@ def test_a_release_never_ends_the_block_of_another_task(before):
     simulate(scenario)
 
 
-@pytest.mark.parametrize("doubt", ["failure", "waiter"])
-def test_a_release_for_another_task_is_refused_in_doubt_and_the_hold_releases_itself(doubt):
+@pytest.mark.parametrize("doubt", ["nothing", "failure", "waiter"])
+def test_a_release_for_another_task_is_refused_and_the_hold_releases_itself(doubt):
     async def scenario(cluster):
         async with client(cluster) as sessions:
             lock = Lock(sessions, "x")
-            held = await spawn(lock.acquire())
-            waiter = spawn(time_out(lock))
+            held = await acquire_in_another_task(lock)
+            waiter = spawn(settle() if doubt == "nothing" else time_out(lock))
             await settle(2 if doubt == "failure" else 0.5)
             await assert_refused(lock)
             await waiter
@@ -66,20 +73,22 @@ def test_a_late_release_of_a_lost_hold_leaves_the_next_one():
             cluster.delete((await lock.acquire()).key)
             await settle()
             assert not await lock.release()
-            await spawn(lock.acquire())
+            await acquire_in_another_task(lock)
             await assert_refused(lock)
             await assert_refused(lock)
 
     simulate(scenario)
 
 
-def test_a_task_releases_what_its_helper_has_acquired():
+@pytest.mark.parametrize("helper", [spawn, asyncio.shield, asyncio.gather, lambda call: asyncio.wait_for(call, 5)])
+def test_the_caller_is_the_task_that_makes_the_call_and_not_the_one_that_runs_it(helper):
     async def scenario(cluster):
         async with client(cluster) as sessions:
-            async with (lock := Lock(sessions, "x")):
-                pass
-            await spawn(lock.acquire())
-            assert [await lock.release(), await lock.locked()] == [True, False]
+            lock = Lock(sessions, "x")
+            await helper(lock.acquire())
+            await time_out(Lock(sessions, "x"))
+            await helper(lock.release())
+            assert not await lock.locked()
 
     simulate(scenario)
 
@@ -88,11 +97,11 @@ def test_a_release_after_a_failed_acquire_leaves_a_hold_that_began_later():
     async def scenario(cluster):
         async with client(cluster) as sessions:
             lock = Lock(sessions, "x")
-            first = await spawn(lock.acquire())
+            first = await acquire_in_another_task(lock)
             with pytest.raises(TimeoutError):
                 await lock.acquire(timeout=1)
             await first.release()
-            await spawn(lock.acquire())
+            await acquire_in_another_task(lock)
             await assert_refused(lock)
 
     simulate(scenario)

@@ -129,9 +129,29 @@ def test_stray_calls(of_second_cluster, raftkv_cluster):
     of_second_cluster.put("key", "")
     time.sleep(3.5)  # longer than the lease
 
-def test_without_the_fixture():
+class TestCleanUp:
+    @pytest.fixture(autouse=True)
+    def clean(self):
+        with pytest.raises(ConfigError):
+            client.delete("key")
+        yield
+        with pytest.raises(ConfigError):
+            client.delete("key")
+
+    def test_with_clean_up(self, raftkv_client):
+        raftkv_client.put("key", "")
+
+@pytest.fixture(scope="module")
+def of_shell():
+    yield client
+    client.get("key")  # after the last test, which has the cluster
+
+def test_without_the_fixture(of_shell):
     assert held.verify()
     assert client.range("key").header.revision == revision
+
+def test_last(raftkv_cluster):
+    pass
 """
 
 

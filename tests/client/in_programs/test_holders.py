@@ -34,14 +34,6 @@ def test_a_thread_that_never_acquired_does_not_release_the_block_of_another(clie
         assert held.verify()
 
 
-def test_threads_may_release_for_each_other(client, name):
-    lock = client.lock(name)
-    with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as other:
-        for acquirer, releaser in [(one, one), (other, one), (one, other)]:
-            acquirer.submit(lock.acquire).result()
-            assert releaser.submit(lock.release).result()
-
-
 @pytest.mark.parametrize("releaser", ["job", "main"])
 @pytest.mark.parametrize("acquirer", ["job", "other job", "main"])
 def test_the_release_of_a_hold_works_whatever_the_threads_have_done_before(client, name, acquirer, releaser):

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftkv.client import HealthCheck
-from raftkv.errors import NotHolderError
+from raftkv.errors import ArgumentError, NotHolderError
 
 
 @pytest.mark.parametrize("before_next_hold", [True, False])
@@ -40,26 +40,24 @@ def test_a_release_after_a_failed_campaign_leaves_the_key_of_an_unhealthy_leader
     assert client.verify(held.token)
 
 
-def test_a_release_between_the_acquisition_and_the_block_of_a_thread_is_refused(client, name, monkeypatch):
+@pytest.mark.parametrize("before", ["nothing", "its own release", "a passed deadline"])
+def test_a_thread_without_a_hold_never_ends_that_of_another(client, name, before):
     lock = client.lock(name)
+    with ThreadPoolExecutor(1) as stranger:
+        if before == "its own release":
+            assert stranger.submit(lambda: lock.acquire() and lock.release()).result()
+        held = lock.acquire()
+        if before == "a passed deadline":
+            assert isinstance(stranger.submit(lock.acquire, timeout=-1).exception(), ArgumentError)
+        assert isinstance(stranger.submit(lock.release).exception(), NotHolderError)
+    assert held.verify()
+    assert lock.release()
 
-    def acquire_and_meet_a_release(acquire=lock.acquire):
-        held = acquire()
-        with ThreadPoolExecutor(1) as stranger:
-            assert isinstance(stranger.submit(lock.release).exception(), NotHolderError)
-        return held
 
-    monkeypatch.setattr(lock, "acquire", acquire_and_meet_a_release)
-    with lock as held:
-        assert held.verify()
-
-
-async def test_a_release_after_a_failed_acquire_through_to_thread_leaves_a_later_hold(client, name):
+async def test_a_hold_from_to_thread_is_released_as_the_error_says(client, name):
     lock = client.lock(name)
-    with lock, pytest.raises(TimeoutError):
-        await asyncio.to_thread(lock.acquire, timeout=0)
     held = await asyncio.to_thread(lock.acquire)
-    with pytest.raises(NotHolderError):
+    with pytest.raises(NotHolderError, match=r"held\.release\(\)"):
         await asyncio.to_thread(lock.release)
     assert held.verify()
     await asyncio.to_thread(held.release)

@@ -138,24 +138,108 @@ async def in_executor(*call):
     await asyncio.get_running_loop().run_in_executor(None, *call)
 
 
+async def test_a_failed_check_in_an_executor_leaves_the_grace_for_its_clean_up(own, client, name, job):
+    def check_and_clean_up(held):
+        with suppress(LostError):
+            check_in_thread(held)
+        job()
+
+    async def lead():
+        async with held:
+            await in_executor(check_and_clean_up, held)
+
+    held = await own.lock(name).acquire()
+    leading = spawn(lead())
+    await asyncio.sleep(0)
+    releasing = spawn(held.release())
+    await until(job.began.is_set)
+    await asyncio.sleep(0.3)
+    assert client.verify(held.token)
+    job.may_end.set()
+    await asyncio.gather(leading, releasing, return_exceptions=True)
+
+
+@pytest.mark.parametrize("inner", ["lock", "job"])
+@pytest.mark.parametrize("end", ["request", "loss"])
+async def test_an_inner_hold_waits_for_the_thread_that_the_end_of_an_outer_one_abandons(own, client, name, job, *, inner, end):
+    async def work():
+        async with own.lock(f"{name}.inner") if inner == "lock" else own.queue(f"{name}.inner").take() as held:
+            tokens.append(held.token)
+            await asyncio.to_thread(job)
+
+    tokens = []
+    await own.queue(f"{name}.inner").put("item")
+    leading = spawn(own.elect(name, leader := Leader(work), stop_timeout=0.2))
+    await until(job.began.is_set)
+    await (own.put(leader.terms[0].key + HAND_OVER, "") if end == "request" else own.delete(leader.terms[0].key))
+    await until(lambda: not client.verify(leader.terms[0].token))
+    await asyncio.sleep(0.6)
+    assert client.verify(tokens[0])
+    job.may_end.set()
+    await leading
+    assert not client.verify(tokens[0])
+
+
+async def test_an_outer_hold_waits_for_the_thread_that_the_end_of_an_inner_one_abandons(own, client, name, job):
+    async def work():
+        async with own.lock(name) as outer, own.lock(f"{name}.inner", stop_timeout=0.2) as inner:
+            holds.extend([outer, inner])
+            await asyncio.to_thread(job)
+
+    holds = []
+    working = spawn(work())
+    await until(job.began.is_set)
+    await holds[1].release()
+    await asyncio.sleep(0.6)
+    assert client.verify(holds[0].token)
+    job.may_end.set()
+    with pytest.raises(LostError):
+        await working
+
+
+@pytest.mark.parametrize("is_stopping", [True, False])
+def test_the_end_of_the_event_loop_leaves_the_key_of_a_working_thread(cluster, client, name, job, is_stopping):
+    def work(held):
+        with suppress(LostError), held.working():
+            job()
+
+    async def main():
+        holds.append(held := await Client(cluster.endpoints, timeout=30).lock(name, ttl=5).acquire())
+        threads.submit(work, held)
+        await until(job.began.is_set)
+        if is_stopping:
+            releasing = spawn(held.release())
+            await held.ended.wait()
+            releasing.cancel()
+
+    holds = []
+    with ThreadPoolExecutor(2) as threads:
+        program = threads.submit(asyncio.run, main())
+        assert job.began.wait(30)
+        time.sleep(0.6)
+        is_held = client.verify(holds[0].token)
+        job.may_end.set()
+        program.result()
+    assert is_held
+    cluster.wait_until(lambda: not client.verify(holds[0].token))
+
+
 async def in_group(*calls):
     async with asyncio.TaskGroup() as group:
         for call in calls:
             group.create_task(call)
 
 
-@pytest.mark.parametrize(
-    ("block", "start"), [("main", asyncio.to_thread), ("main", in_executor), ("working", asyncio.to_thread)]
-)
+@pytest.mark.parametrize("block", ["main", "working"])
 @pytest.mark.parametrize("together", [asyncio.gather, in_group])
 @pytest.mark.parametrize("notices", [check_in_thread, work_in_thread])
 async def test_a_thread_that_notices_the_end_leaves_no_sibling_beside_the_successor(
-    own, client, name, job, *, notices, together, block, start
+    own, client, name, job, *, notices, together, block
 ):
     held = await own.lock(name).acquire()
 
     async def work():
-        calls = start(notices, held), asyncio.to_thread(job), asyncio.wait_for(sibling, 60)
+        calls = asyncio.to_thread(notices, held), asyncio.to_thread(job), asyncio.wait_for(sibling, 60)
         if block == "main":
             async with held:
                 await together(*calls)

@@ -2,7 +2,7 @@
 
 free place refused   a call that does not wait fails, although all callers at that time would have fitted
 release ignored      `release` of the object does not end the hold that it is meant for
-release accepted     `release` of a caller without a hold does not raise NotHolderError, although it may not be meant for another's
+release accepted     `release` of a caller without a hold does not raise NotHolderError, although another has one
 stalled              a call waits, although all holders and waiting callers would fit
 late wake-up         the key of a waiting call has its turn, and its hold does not begin
 """
@@ -32,8 +32,6 @@ class Attempt:
     source: Any
     hold: Hold | None = None
     began: float = 0.0
-    is_direct: bool = True
-    """False under `wait_for`, whose own task may get the hold before the caller does."""
     failed_at: float = inf
     waits: bool = True
     """False if it competes only at times, as an elector does."""
@@ -92,8 +90,8 @@ class LockModel(HoldModel):
             return f"{waiting[0].task.name} waits for a free place, after {len(self.holds)} holds"
         return await super().stalled(judge)
 
-    async def _attempt(self, task: Task, acquire: Work, *, is_direct: bool = True) -> Hold:
-        attempt = Attempt(task, self.acquirable(task), began=self.runtime.now(), is_direct=is_direct)
+    async def _attempt(self, task: Task, acquire: Work) -> Hold:
+        attempt = Attempt(task, self.acquirable(task), began=self.runtime.now())
         self.attempts.append(attempt)
         raises: Errors = (TimeoutError, NotAcquiredError)
         if any(hold.task is task and hold.ended_at == inf for hold in self.holds) or self.program.faults:
@@ -106,24 +104,8 @@ class LockModel(HoldModel):
             if isinstance(error, NotAcquiredError) and not self.disturbed and self.fit(rivals):
                 self.report("free place refused", f"{task.name} gets {error!r} as one of {len(rivals)} callers")
             raise
-        # A release may find the hold before this task has it.
-        releases = [each for each in self.calls_of("release") if each.target is attempt.source]
-        since = attempt.began if self.runtime.blocking else inf if is_direct else self.runtime.now()
-        may_end = any((each.ended if self.runtime.blocking else each.began) >= since for each in releases)
-        attempt.hold = self.begin(task, held, attempt.source, may_end=may_end)
+        attempt.hold = self.begin(task, held, attempt.source)
         return attempt.hold
-
-    def _refusal(self, attempts: list[Attempt]) -> bool | None:
-        """Whether the history of an object forbids the release of another caller's hold.
-
-        None: that depends on the order of events at the same time.
-        """
-        times = [each.failed_at for each in attempts] + [each.began for each in self.waiting() if each in attempts]
-        times += [each.hold.lost_at for each in attempts if each.hold]
-        may_not_count = {each.failed_at for each in attempts if each.failed_at == each.began}  # as with HeldAlreadyError
-        if any(time < inf and time not in may_not_count for time in times):
-            return True if min(times) < self.runtime.now() or any(each.failed_at < inf for each in attempts) else None
-        return None if may_not_count else False
 
     def _expect_release_of_object(self, task: Task, attempts: list[Attempt]) -> tuple[Hold | None, bool | None]:
         """Returns the hold that the call must end, if that is certain, and whether it must raise NotHolderError; None: it may."""
@@ -131,46 +113,35 @@ class LockModel(HoldModel):
         holds = [each.hold for each in attempts if each.hold and each.hold.ended_at >= since]
         holds.sort(key=lambda hold: (self.is_live(hold), hold.ended_at == inf, hold.held.token), reverse=True)
         own = [hold for hold in holds if any(each.hold is hold and each.task is task for each in attempts)]
-        free = [hold for hold in holds if not hold.in_block and self.is_live(hold)]
         if own and not self.runtime.blocking and self.is_at_work(own[0]):
             self.expect_release(task, own[0])
             return own[0], False
         if self.runtime.blocking or own:  # a hold may end before the call looks for it
-            for hold in own + free:
+            for hold in own:
                 self.expect_release(task, hold)
             return None, None
-        tried = [each for each in attempts if each.task is task]
         if not any(map(self.is_live, holds)):
             return None, None if holds or self.waiting() else False
-        refused = all(hold.body_runs for hold in holds) or self._refusal(attempts)
-        if refused:
-            return None, None if any(each.hold and self.is_lost(each.hold) for each in tried) else True
-        for hold in free[:1]:
-            self.expect_release(task, hold)
-        return (free[0], False) if free and refused is False else (None, None)
+        return None, None if any(each.hold and each.task is task and self.is_lost(each.hold) for each in attempts) else True
 
     # --- actions
 
     @action(3, blocking=(None, None, False), timeout=TIMEOUTS_S, wait_for=WAIT_FOR_S)
     async def acquire(self, task: Task, **options: Any) -> Hold:
-        is_direct = self.runtime.blocking or options.get("wait_for") is None
-        return await self._attempt(
-            task, partial(self.call, task, self.acquirable(task), "acquire", **options), is_direct=is_direct
-        )
+        return await self._attempt(task, partial(self.call, task, self.acquirable(task), "acquire", **options))
 
     @action(3)
     async def release(self, task: Task) -> None:
-        """Ends the task's own hold. Without one, it ends the newest hold without a block, unless `_refusal` forbids that."""
+        """Ends the task's own hold. Without one, it raises NotHolderError beside another's."""
         self.check()
         source = self.acquirable(task)
         attempts = [each for each in self.attempts if each.source is source]
         meant, refused = self._expect_release_of_object(task, attempts)
-        is_racing = any(not each.is_direct for each in self.waiting())
         try:
             await self.call(task, source, "release", raises=() if refused is False else (NotHolderError,))
         except NotHolderError:
             return
-        if refused and not is_racing:
+        if refused:
             self.report("release accepted", f"{task.name} has no hold, and its release() raises no error")
         if meant is not None and self.is_live(meant):
             self.report("release ignored", f"{task.name} cannot release {meant.held!r}")
