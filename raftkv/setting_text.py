@@ -62,8 +62,8 @@ def misplaced_data(path: str) -> str:
         stripped = "/".join([*parts[:kept], *map(without_zero_width, parts[kept:])])
         if stripped != path and os.path.exists(stripped):  # noqa: PTH110 (pathlib loads slowly)
             return (
-                f"{path!r} has not been used yet, but {stripped} exists, which raftkv 0.9 used instead: write that path, or move its "
-                "data here. If that data belongs to something else, move it away or choose another path"
+                f"{path!r} has not been used yet, but {stripped} exists, which raftkv 0.9 used instead: write that path. If its data "
+                "belongs to something else, choose another path"
             )
     return ""
 

@@ -6,7 +6,6 @@ async with lock as held: ...         released at the end; if the lock is lost, t
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Coroutine
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -15,9 +14,9 @@ from typing import Any, Generic, TypeVar
 
 from raftkv.errors import LostError, NotAcquiredError, RequestError, SessionExpiredError
 from raftkv.recipes import arguments, key_names
-from raftkv.recipes.caller import current_owner, running_task
 from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.contenders import Contender
+from raftkv.recipes.dropped_cancellations import task_that_calls
 from raftkv.recipes.health import Health
 from raftkv.recipes.held import Held, describe
 from raftkv.recipes.log import ClientLogger
@@ -150,11 +149,6 @@ async def delete_after(putting: "asyncio.Task[Any]", session: Session, *keys: by
                 await session.give_up_key(key, attempt)
 
 
-def _caller() -> object:
-    """Read when the coroutine is created, because `wait_for`, `shield` and `gather` may run it in another task."""
-    return running_task() or current_owner()
-
-
 class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
     """Something that can be acquired and held. It can be acquired again, and by several tasks.
 
@@ -206,13 +200,13 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         """The clients to wait for."""
         return Waiters(self._prefix)
 
-    def acquire(
+    async def acquire(
         self,
         blocking: bool | None = None,  # noqa: FBT001   # as for the locks of threading
         timeout: float | None = None,
         *,
         owner: object = None,
-    ) -> Coroutine[Any, Any, AnyHeld]:
+    ) -> AnyHeld:
         """Waits until it is held. Release it with `release()` of the result or of this object.
 
         Args:
@@ -230,9 +224,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             ClientClosedError: The client was closed during the wait.
             WaitCancelledError: `cancel` was called.
         """
-        return self._acquire_for(owner or _caller(), owner, blocking=blocking, timeout=timeout)
-
-    async def _acquire_for(self, caller: object, owner: object, *, blocking: bool | None, timeout: float | None) -> AnyHeld:
+        caller = owner or task_that_calls(Acquirable.acquire)
         owner = owner or asyncio.current_task()
         identity = self._identity  # a semaphore or party returns a new one each time
         self._sessions.reject_reentry(identity, self.name, owner)
@@ -273,16 +265,13 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             raise NotAcquiredError(self.name)
         return held
 
-    def release(self, *, owner: object = None) -> Coroutine[Any, Any, bool]:
+    async def release(self, *, owner: object = None) -> bool:
         """Releases what this task has acquired through this object. Returns whether it has ended a hold.
 
         Raises:
-            NotHolderError: Only another task has a hold. Call `release` of the result of its `acquire`.
+            NotHolderError: Only another task has a hold, as after `create_task(lock.acquire())`. Call `release` of that result.
         """
-        return self._release_for(owner or _caller())
-
-    async def _release_for(self, caller: object) -> bool:
-        held = self._callers.to_release(caller)
+        held = self._callers.to_release(owner or task_that_calls(Acquirable.release))
         if held is None:
             return False
         was_held = not held.lost.announced

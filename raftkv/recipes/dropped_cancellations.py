@@ -32,6 +32,16 @@ def repeat_if_dropped(task: asyncio.Task[Any], is_wanted: Callable[[], bool]) ->
         _follow(task, is_wanted, set())
 
 
+def task_that_calls(method: Callable[..., object]) -> asyncio.Task[Any] | None:
+    """The current task; but for `wait_for(method())` the one that waits, as in Python 3.12, whose `wait_for` starts no task."""
+    task = asyncio.current_task()
+    if sys.version_info < (3, 12) and task is not None and getattr(task.get_coro(), "cr_code", None) is method.__code__:
+        for each in _awaiting(task):
+            if isinstance(each, asyncio.Task) and (wait := _wait_for_of(each)) is not None and wait.call is task:
+                return each
+    return task
+
+
 def _follow(task: asyncio.Task[Any], is_wanted: Callable[[], bool], followed: set[object]) -> None:
     followed.add(task)
     wait = _wait_for_of(task) if _is_about_to_raise(task) else None

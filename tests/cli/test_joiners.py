@@ -105,8 +105,7 @@ def test_a_restored_copy_does_not_replace_the_directory_without_joiners(raftkv_n
     restart(node, *member)
     assert node.process.wait_for_end(30) == 2
     assert f"{STRIPPED} exists" in node.process.log_tail()
-    (tmp_path / STRIPPED).rename(tmp_path / "aside")
-    node.start()
+    restart(node, f"--data-dir={tmp_path / STRIPPED}")
     raftkv_node.wait_ready()
 
 

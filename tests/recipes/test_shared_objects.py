@@ -1,6 +1,7 @@
 """`lock.release()` on an object that several callers share ends no hold by accident."""
 
 import asyncio
+import inspect
 
 import pytest
 
@@ -12,13 +13,6 @@ from tests.recipes.memory_cluster import cancelled, client, settle, simulate, sp
 async def hold(lock):
     async with lock:
         await settle(1000)
-
-
-async def acquire_in_another_task(lock):
-    async def acquire():
-        return await lock.acquire()
-
-    return await spawn(acquire())
 
 
 async def time_out(lock):
@@ -55,7 +49,7 @@ def test_a_release_for_another_task_is_refused_and_the_hold_releases_itself(doub
     async def scenario(cluster):
         async with client(cluster) as sessions:
             lock = Lock(sessions, "x")
-            held = await acquire_in_another_task(lock)
+            held = await spawn(lock.acquire())
             waiter = spawn(settle() if doubt == "nothing" else time_out(lock))
             await settle(2 if doubt == "failure" else 0.5)
             await assert_refused(lock)
@@ -73,35 +67,28 @@ def test_a_late_release_of_a_lost_hold_leaves_the_next_one():
             cluster.delete((await lock.acquire()).key)
             await settle()
             assert not await lock.release()
-            await acquire_in_another_task(lock)
+            await spawn(lock.acquire())
             await assert_refused(lock)
             await assert_refused(lock)
 
     simulate(scenario)
 
 
-@pytest.mark.parametrize("helper", [spawn, asyncio.shield, asyncio.gather, lambda call: asyncio.wait_for(call, 5)])
-def test_the_caller_is_the_task_that_makes_the_call_and_not_the_one_that_runs_it(helper):
-    async def scenario(cluster):
-        async with client(cluster) as sessions:
-            lock = Lock(sessions, "x")
-            await helper(lock.acquire())
-            await time_out(Lock(sessions, "x"))
-            await helper(lock.release())
-            assert not await lock.locked()
-
-    simulate(scenario)
+def test_frameworks_recognize_the_methods_as_coroutine_functions():
+    """Starlette's background tasks would call any other function in a thread, and drop its coroutine."""
+    assert inspect.iscoroutinefunction(Lock.acquire)
+    assert inspect.iscoroutinefunction(Lock.release)
 
 
 def test_a_release_after_a_failed_acquire_leaves_a_hold_that_began_later():
     async def scenario(cluster):
         async with client(cluster) as sessions:
             lock = Lock(sessions, "x")
-            first = await acquire_in_another_task(lock)
+            first = await spawn(lock.acquire())
             with pytest.raises(TimeoutError):
                 await lock.acquire(timeout=1)
             await first.release()
-            await acquire_in_another_task(lock)
+            await spawn(lock.acquire())
             await assert_refused(lock)
 
     simulate(scenario)
@@ -124,7 +111,7 @@ def test_a_task_owns_what_it_acquires_through_wait_for(before):
             held = await asyncio.wait_for(lock.acquire(), 5)
             waiter = spawn(hold(lock) if before == "waiter" else settle())
             await settle()
-            assert [await lock.release(), await held.token.verify(sessions.calls)] == [True, False]
+            assert [await asyncio.wait_for(lock.release(), 5), await held.token.verify(sessions.calls)] == [True, False]
             await cancelled(waiter)
 
     simulate(scenario)
