@@ -121,9 +121,17 @@ def test_a_variable_of_etcd_must_not_contradict_the_file(settings, tmp_path):
     file = tmp_path / "etcd.yml"
     file.write_text("data-dir: /data\nquota-backend-bytes: 1024\n")
     flag = f"--config-file={file}"
-    config = settings(flag, ETCD_DATA_DIR="/data/", ETCD_QUOTA_BACKEND_BYTES="1KiB", ETCD_NAME="b")
-    assert (config.data_dir, config.name) == (Path("/data"), "b")
+    config = settings(flag, ETCD_DATA_DIR="/data/", ETCD_QUOTA_BACKEND_BYTES="1KiB", ETCD_MAX_TXN_OPS="7")
+    assert (config.data_dir, config.max_txn_ops) == (Path("/data"), 7)
     with pytest.raises(ConfigError, match=r"ETCD_DATA_DIR='/other' contradicts .*etcd.yml.* RAFTKV_DATA_DIR"):
         settings(flag, ETCD_DATA_DIR="/other")
     assert settings(flag, "--data-dir=/flag").data_dir == Path("/flag")
     assert settings(flag, RAFTKV_DATA_DIR="/own").data_dir == Path("/own")
+
+
+@pytest.mark.parametrize("name", ["NAME", "DATA_DIR"])
+def test_a_variable_of_etcd_must_not_move_the_default_directory_of_the_file(settings, tmp_path, name):
+    (file := tmp_path / "etcd.yml").write_text("data-dir:\nmax-txn-ops: 7\n")
+    with pytest.raises(ConfigError, match=f"ETCD_{name}='a' contradicts .* the default"):
+        settings(f"--config-file={file}", **{f"ETCD_{name}": "a"})
+    assert settings(f"--config-file={file}", **{f"RAFTKV_{name}": "a"}).directory.stem == "a"

@@ -65,14 +65,17 @@ class SettingOption(click.Option):
     def check_against_file(self, ctx: click.Context) -> None:
         """Raises ConfigError if a variable of etcd overrides the file, which etcd itself would prefer."""
         name = self.name or ""
+        if CONFIG_FILE not in ctx.meta or ctx.get_parameter_source(name) is not ParameterSource.ENVIRONMENT:
+            return
         in_file = (ctx.default_map or {}).get(name)
-        if in_file is None or ctx.get_parameter_source(name) is not ParameterSource.ENVIRONMENT:
+        if in_file is None and name not in {"name", "data_dir"}:  # their defaults decide where etcd has its data
             return
         variable = next(each for each in self.envvar or () if os.environ.get(each))
-        if variable.startswith(ETCD) and self.type_cast_value(ctx, in_file) != ctx.params[name]:
+        if variable.startswith(ETCD) and self.type_cast_value(ctx, in_file or self.default) != ctx.params[name]:
             raise ConfigError(
-                f"{variable}={os.environ[variable]!r} contradicts {ctx.meta[CONFIG_FILE]}, which has {in_file!r}. Unset the variable "
-                f"to follow the file, as etcd does. To override the file, rename the variable to RAFTKV_{name.upper()}"
+                f"{variable}={os.environ[variable]!r} contradicts {ctx.meta[CONFIG_FILE]}, which has {repr(in_file) if in_file else 'the default'}. "
+                f"If etcd has run with these settings, it has followed the file: unset the variable. If raftkv has, it has followed the "
+                f"variable: rename that to RAFTKV_{name.upper()}"
             )
 
     def type_cast_value(self, ctx: click.Context, value: Any) -> Any:
@@ -230,7 +233,7 @@ def serve(context: click.Context, /, **settings: Any) -> None:
     try:
         config = ServerConfig(**settings)
         of_etcd = Path(f"{config.name}.etcd")
-        if config.data_dir is None and (of_etcd / "member").exists() and not (config.directory / CURRENT).exists():
+        if config.data_dir is None and not (config.directory / CURRENT).exists() and (of_etcd / "member").exists():
             config = replace(config, data_dir=of_etcd)
         if not (config.directory / CURRENT).exists() and (problem := misplaced_data(str(config.directory))):
             raise click.UsageError(f"--{'data-dir' if config.data_dir else 'name'}: {problem}")
