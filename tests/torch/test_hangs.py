@@ -16,7 +16,7 @@ import torch
 from raftkv.client import BlockingClient
 from raftkv.client.jobs.options import Options
 from raftkv.clock import unix_time
-from raftkv.observer.sitecustomize import RECORDER
+from raftkv.observer.sitecustomize import RECORDER, STACK
 from raftkv.pb import rendezvous as pb
 from raftkv.torch._launch.failures import WorkerDiagnosis
 from raftkv.torch._launch.observers import Observation, Observers, Raised
@@ -369,6 +369,7 @@ def test_short_programs_exit_as_usual_while_they_are_polled_all_the_time(tmp_pat
         "import os, sys, torch, torch.distributed as dist\n"
         "os.environ['TORCH_FR_BUFFER_SIZE'] = '3'\n"
         "dist.init_process_group('gloo', f'file://{os.getcwd()}/{sys.argv[1]}', rank=0, world_size=1)\n"
+        "dist.barrier(); os.mkdir(f'recorded-{sys.argv[1]}')\n"
         "for _ in range(20): dist.barrier()\n"
         "if dump := getattr(torch._C._distributed_c10d, '_dump_fr_trace_json', None): assert dump().count(b'retired') == 3\n"
         "int(sys.argv[1]) % 2 and dist.destroy_process_group()\n"
@@ -383,6 +384,7 @@ def test_short_programs_exit_as_usual_while_they_are_polled_all_the_time(tmp_pat
                     observers.poll()
                     with suppress(subprocess.TimeoutExpired):
                         worker.wait(0.001)
-                    observers.observe([0], 0.01, RECORDER)
+                    # torch's dump can crash during a group's first record (getPgStatus has no lock).
+                    observers.observe([0], 0.01, RECORDER if (tmp_path / f"recorded-{number}").exists() else STACK)
                 assert (worker.returncode, worker.stderr.read()) == (number, b"")
             assert observers.tracks()
