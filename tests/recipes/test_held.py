@@ -105,12 +105,12 @@ def test_all_kinds_of_locks_have_acquire_release_and_locked():
     simulate(scenario)
 
 
-def test_another_task_may_release_a_lock():
+def test_another_task_may_release_a_hold():
     async def scenario(cluster):
         async with client(cluster) as sessions:
             lock = Lock(sessions, "job")
-            await lock.acquire()
-            assert await asyncio.get_running_loop().create_task(lock.release())
+            held = await lock.acquire()
+            await asyncio.get_running_loop().create_task(held.release())
             assert not await lock.locked()
 
     simulate(scenario)
