@@ -54,7 +54,8 @@ async def line(stage: Stage) -> None:
             await held.release()
             before, held = held.token, await wait
             same(held.token > before, expected=True)
-    same([await waiter.release() for waiter in waiters].count(True), 1)
+    await held.release()
+    same([await waiter.release() for waiter in waiters].count(True), 0)
     for number, error in ((cancelled, errors.WaitCancelledError), (deleted, errors.LostError)):
         with raises(error):
             await waits[number]
