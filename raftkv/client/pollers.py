@@ -7,7 +7,7 @@ from contextvars import Context
 from typing import Any
 from weakref import ref
 
-from raftkv.recipes.caller import CALLING_THREAD, running_loop
+from raftkv.recipes.caller import in_signal_handler, running_loop
 from raftkv.recipes.election import Leadership
 from raftkv.recipes.health import Watchdog
 from raftkv.recipes.signal import PROCESS_ENDS
@@ -38,16 +38,15 @@ class Pollers:
         return term
 
     def remove_caller(self) -> None:
-        """The current task or thread is not at work."""
-        if (caller := _caller()) is not None:
-            self.remove(caller)
-
-    def remove(self, poller: Poller) -> None:
-        """The task or thread is not at work."""
-        if ref(poller) in self._pollers:
-            self._pollers.discard(ref(poller))
-            if self.block is not None:
-                self.block.work.changed()
+        """The current task or thread is not at work, unless a signal handler has interrupted it."""
+        caller = _caller()
+        if caller is None or ref(caller) not in self._pollers or self.block is None:
+            return
+        if in_signal_handler():
+            self.block.interrupted = True
+        else:
+            self._pollers.discard(ref(caller))
+            self.block.work.changed()
 
     def begin_term(self, term: Leadership) -> None:
         """Makes the pollers work of this term, and no longer of an earlier one."""
@@ -70,7 +69,7 @@ class Pollers:
 
 
 class _Polling(Block):
-    """All pollers. They are never cancelled, and a closed client does not keep its lease for them."""
+    """All pollers. They are never cancelled, and a closed client keeps its lease only for one that a signal handler has interrupted."""
 
     def __init__(self, pollers: Pollers) -> None:
         super().__init__(None, None, main=False)
@@ -78,16 +77,26 @@ class _Polling(Block):
 
     @property
     def busy(self) -> bool:
-        return not (self.excused or self.overdue or self.work.declared) and bool(self._pollers.at_work())
+        is_given_up = self.excused or (self.overdue and not self.interrupted)
+        return not (is_given_up or self.work.declared) and bool(self._pollers.at_work())
+
+    @property
+    def encloses_caller(self) -> bool:
+        return self.interrupted
+
+    @property
+    def needs_calling_thread(self) -> bool:
+        return self.interrupted
 
     @property
     def outlives_loop(self) -> bool:
         return False
 
+    def note_caller(self) -> None:
+        self._pollers.remove_caller()
+
     def excuse_caller(self) -> None:
-        for each in self._pollers.at_work():
-            if each is asyncio.current_task() if isinstance(each, asyncio.Task) else each.ident == CALLING_THREAD.get():
-                self._pollers.remove(each)
+        self._pollers.remove_caller()
 
     def __str__(self) -> str:
         names = ", ".join(sorted({name_of(each) for each in self._pollers.at_work()})[:MAX_NAMES])

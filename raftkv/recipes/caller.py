@@ -1,8 +1,11 @@
 """Identifies the task or thread that calls a recipe. Blocking recipes run on the client's thread, not on that of their caller."""
 
 import asyncio
+import gc
+import sys
 import threading
 from contextvars import ContextVar
+from types import FrameType
 
 CALLING_THREAD: ContextVar[int | None] = ContextVar("raftkv_calling_thread", default=None)
 """The thread for which the blocking client makes the current call."""
@@ -30,6 +33,22 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
 def running_task() -> asyncio.Task[object] | None:
     """The current task; None also on a thread without an event loop."""
     return asyncio.current_task() if running_loop() else None
+
+
+def in_signal_handler() -> bool:
+    """Whether the current code runs in a handler of `signal.signal`, and so has only interrupted the code of its thread.
+
+    Python passes a handler the tuple (signal number, interrupted frame), and keeps it until the handler returns, whatever that does
+    with its parameters. The search for the tuple is slow, so it covers only frames that have more references than others.
+    """
+    frames = [sys._getframe(1)]
+    while frames[-1].f_back is not None:
+        frames.append(frames[-1].f_back)
+    counts = list(map(sys.getrefcount, frames))
+    usual = min(counts)
+    shared = [frame for frame, count in zip(frames, counts, strict=True) if count > usual]
+    referrers = gc.get_referrers(*shared) if shared else []
+    return any(type(each) is tuple and list(map(type, each)) == [int, FrameType] for each in referrers)
 
 
 def current_owner() -> ThreadOwner:

@@ -11,7 +11,8 @@ after a time limit that the program has set.
    each call of `asyncio.to_thread` whose task the hold has cancelled. An elector adds the readers of `is_leader`.
 2. A loss sets `lost` and `ended`, and cancels the work of tasks. From then on only fencing protects.
 3. A planned end from outside sets `ended`, cancels tasks after the grace, and deletes the key as the diagram shows.
-4. Work that releases its own hold continues, and a function is never run again because its own program resigned.
+4. Work that releases its own hold continues, and a function is never run again because its own program resigned. A signal
+   handler is not the work that it interrupts.
 5. `held.release()` ends that hold and no other, from any task or thread.
 
 A hold is also lost if the cluster refuses both to watch and to read its key for a whole TTL, because it may have been deleted.
@@ -373,6 +374,7 @@ class Held:
     def _queue_release(self) -> None:
         """Called on the thread that releases, before the event loop gets the call. No new work begins, even after an interruption."""
         self._release_queued = True
+        self._work.note_caller()
 
     def _excuse_caller(self) -> None:
         self._work.excuse(lambda _: not self._EXCLUSIVE)

@@ -126,6 +126,8 @@ class Sessions:
         """Called on the thread that closes the client, before the event loop gets the call. No new work begins from then on."""
         for session in self._sessions.copy().values():
             session.close_queued = True
+            for held in session.holds.copy():
+                held._work.note_caller()
 
     def excuse_caller(self) -> None:
         """Called by the code that closes the client, so that `close` does not wait for the blocks that this code is in."""

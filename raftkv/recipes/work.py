@@ -10,7 +10,7 @@ from math import inf, isinf
 from typing import Any
 from weakref import ref
 
-from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD, running_loop, running_task
+from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD, in_signal_handler, running_loop, running_task
 from raftkv.recipes.dropped_cancellations import repeat_if_dropped
 from raftkv.recipes.signal import PROCESS_ENDS
 from raftkv.recipes.thread_calls import ThreadCall, search_calls
@@ -35,6 +35,8 @@ class Block:
         """It continues without the key."""
         self.spared = False
         """It has ended the hold itself, so only a loss cancels it."""
+        self.interrupted = False
+        """A signal handler has ended the hold, and this work continues when the handler returns."""
         self.overdue = False
         """It has not left in time."""
         self.cancellations = 0
@@ -67,20 +69,23 @@ class Block:
     @property
     def needs_calling_thread(self) -> bool:
         """Whether it cannot end during the current call, which it makes itself or which blocks the thread of its event loop."""
-        return not self.main and (self.is_caller or (self.thread is not None and self.thread == CALLING_THREAD.get()))
+        is_on_thread = self.thread is not None and self.thread == CALLING_THREAD.get()
+        return (self.interrupted or not self.main) and (self.is_caller or is_on_thread)
 
     @property
     def outlives_loop(self) -> bool:
         """Whether the key must stay for it when the current thread's event loop ends."""
         return self.running and not self.main and self.thread != threading.get_ident()
 
-    def excuse_caller(self) -> None:
-        """If it makes the current call, which ends the hold, it is not cancelled. A main block also gives up the key.
+    def note_caller(self) -> None:
+        """Called on the thread that ends the hold, before `excuse_caller`."""
+        if self.main and self.thread == threading.get_ident() and not (self.excused or self.interrupted):
+            self.interrupted = in_signal_handler()
 
-        A `working()` block keeps the key, because the call may come from a signal handler that has interrupted it.
-        """
+    def excuse_caller(self) -> None:
+        """If it makes the current call, which ends the hold, it is not cancelled. A main block also gives up the key."""
         if self.is_caller:
-            self.excused |= self.main
+            self.excused |= self.main and not self.interrupted
             self.spared = True
 
     def __str__(self) -> str:
@@ -185,6 +190,11 @@ class Work:
         for block in filter(chosen, self):
             block.excused = True
         self._notify()
+
+    def note_caller(self) -> None:
+        """See `Block.note_caller`. For any thread."""
+        for block in self:
+            block.note_caller()
 
     def excuse_caller(self) -> None:
         """Called by code that ends the hold; see `Block.excuse_caller`."""

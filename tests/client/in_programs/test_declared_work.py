@@ -6,6 +6,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from queue import Queue
+from textwrap import dedent
 
 import pytest
 
@@ -136,6 +137,89 @@ def test_a_signal_handler_that_ends_the_term_leaves_the_key_to_the_interrupted_j
         rival.election("{name}").campaign(timeout=30).acquire()
     """)
     assert output == "True True\n"
+
+
+JOBS = """
+import signal, time
+from contextlib import suppress
+from raftkv.client import BlockingClient
+from raftkv.errors import LostError
+
+def in_block(job):
+    with client.lock(name, ttl=600) as held:
+        job(held)
+
+def in_function(job):
+    client.leader_only(name, ttl=600)(job)()
+
+def in_reader(job):
+    elector.start()
+    while not (held := elector.leadership):
+        time.sleep(0.01)
+    job(held)
+    assert not elector.is_leader
+"""
+ENDS = [
+    ("in_block", "held.release()"),
+    ("in_block", "client.close()"),
+    ("in_function", "held.resign()"),
+    ("in_reader", "held.resign()"),
+    ("in_reader", "elector.stop(), elector.is_leader"),
+    ("in_reader", "elector.stop(), client.close()"),
+]
+
+
+def job_program(cluster, name, job):
+    return (
+        JOBS
+        + dedent(f"""
+        name = "{name}"
+        client, rival = BlockingClient({cluster.endpoints}, timeout=600), BlockingClient({cluster.endpoints}, timeout=30)
+        elector = client.elector(name, ttl=600)
+        successor = rival.lock(name, timeout=30)
+    """)
+        + dedent(job)
+    )
+
+
+@pytest.mark.parametrize(("form", "call"), ENDS)
+def test_a_signal_handler_is_not_the_work_that_it_interrupts(cluster, name, form, call):
+    job = f"""
+        def job(held):
+            def handle(number, frame):
+                del number, frame
+                signal.signal(signal.SIGTERM, signal.SIG_DFL)
+                {call}
+
+            signal.signal(signal.SIGTERM, handle)
+            signal.raise_signal(signal.SIGTERM)
+            time.sleep(0.3)
+            print(held.ended.is_set(), rival.verify(held.token), flush=True)
+
+        with suppress(LostError):
+            {form}(job)
+        successor.acquire()
+    """
+    assert run(job_program(cluster, name, job)) == "True True\n"
+
+
+@pytest.mark.parametrize(("form", "call"), ENDS)
+def test_work_that_handles_a_signal_and_an_error_still_releases_itself(cluster, name, form, call):
+    job = f"""
+        def job(held):
+            signals = []
+            signal.signal(signal.SIGTERM, lambda _, frame: signals.append(frame))
+            signal.raise_signal(signal.SIGTERM)
+            try:
+                raise InterruptedError
+            except InterruptedError:
+                {call}
+            print(successor.acquire().token > held.token, flush=True)
+
+        with suppress(LostError):
+            {form}(job)
+    """
+    assert run(job_program(cluster, name, job)) == "True\n"
 
 
 @pytest.mark.parametrize("caller", ["task", "thread"])
