@@ -5,6 +5,9 @@ import gc
 import sys
 import threading
 from contextvars import ContextVar
+from itertools import compress
+from operator import itemgetter
+from traceback import walk_stack
 from types import FrameType
 
 CALLING_THREAD: ContextVar[int | None] = ContextVar("raftkv_calling_thread", default=None)
@@ -41,12 +44,9 @@ def in_signal_handler() -> bool:
     Python passes a handler the tuple (signal number, interrupted frame), and keeps it until the handler returns, whatever that does
     with its parameters. The search for the tuple is slow, so it covers only frames that have more references than others.
     """
-    frames = [sys._getframe(1)]
-    while frames[-1].f_back is not None:
-        frames.append(frames[-1].f_back)
+    frames = list(map(itemgetter(0), walk_stack(sys._getframe(1))))
     counts = list(map(sys.getrefcount, frames))
-    usual = min(counts)
-    shared = [frame for frame, count in zip(frames, counts, strict=True) if count > usual]
+    shared = list(compress(frames, map(min(counts).__lt__, counts)))
     referrers = gc.get_referrers(*shared) if shared else []
     return any(type(each) is tuple and list(map(type, each)) == [int, FrameType] for each in referrers)
 
