@@ -1,8 +1,9 @@
-"""The directory of `snapshot backup`: the names of its files, and which of them are deleted.
+"""The files of `snapshot backup` and `snapshot save`: their names, and which of them are deleted.
 
 raftkv-TIME.snapshot          a backup; the oldest ones are deleted
 raftkv-TIME.snapshot.keep     exempts that backup from deletion
 raftkv-TIME.snapshot.stale    the newest download that no quorum has confirmed
+FILE.TIME.old                 what `save` would have overwritten with another history
 """
 
 import time
@@ -22,7 +23,11 @@ _NAMES = "raftkv-[0-9]*Z.snapshot"
 
 def backup_name(directory: Path) -> Path:
     """An unused name with the time in UTC, so that the names sort by age. May wait for the next second."""
-    while (file := directory / f"raftkv-{datetime.now(UTC):%Y%m%dT%H%M%SZ}.snapshot").exists():
+    return _with_time(directory, "raftkv-", ".snapshot")
+
+
+def _with_time(directory: Path, prefix: str, suffix: str) -> Path:
+    while (file := directory / f"{prefix}{datetime.now(UTC):%Y%m%dT%H%M%SZ}{suffix}").exists():
         time.sleep(0.1)
     return file
 
@@ -37,22 +42,41 @@ def delete_leftovers(directory: Path) -> None:
     delete_abandoned_parts(directory, _NAMES)
 
 
-def keep_if_ahead(earlier: Sequence[Path], revision: int) -> str:
-    """Exempts the newest intact backup if the cluster has fallen behind it. Returns a line that reports that, or ""."""
-    from raftkv.server.replica.backup.restore import snapshot_file_status
+def keep_other_history(earlier: Sequence[Path], new: Path) -> str:
+    """Exempts the newest intact backup, unless `new` continues its history. Returns a line that reports that, or ""."""
+    from raftkv.server.replica.backup.restore import snapshot_file_origin, snapshot_file_status
 
+    origin = snapshot_file_origin(new)
     for file in earlier:
         with suppress(SnapshotFileError, OSError):
-            before = snapshot_file_status(file, lambda *_: None).revision
+            if origin.continues(snapshot_file_origin(file)):
+                return ""
+            snapshot_file_status(file, lambda *_: None)
             break
     else:
         return ""
-    if before <= revision:
-        return ""
     mark = _keep_mark(file)
-    line = f"The revision has fallen from {before} to {revision}, so {file.name} may have data that the cluster has lost. It stays until you delete {mark.name}"
+    line = f"{_may_have_lost(file)}. It stays until you delete {mark.name}"
     replace_file(mark, f"{line}\n".encode())
     return line
+
+
+def move_other_history(file: Path, new: Path) -> str:
+    """Renames a snapshot before `new` replaces it, unless that continues its history. Returns a line that reports that, or ""."""
+    from raftkv.server.replica.backup.restore import snapshot_file_origin
+
+    try:
+        earlier = snapshot_file_origin(file)
+    except (SnapshotFileError, OSError):
+        return ""
+    if snapshot_file_origin(new).continues(earlier):
+        return ""
+    old = file.rename(_with_time(file.parent, f"{file.name}.", ".old"))
+    return f"{_may_have_lost(file)}. It is now {old}"
+
+
+def _may_have_lost(file: Path) -> str:
+    return f"The previous snapshot {file.name} may have data that this cluster lacks, because it belongs to another history"
 
 
 def _keep_mark(file: Path) -> Path:

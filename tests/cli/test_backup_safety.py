@@ -41,23 +41,54 @@ def test_backups_of_a_running_cluster_are_pruned_silently(raftkv_node, tmp_path)
         assert at_terminal(client, "snapshot", "backup", str(directory), "--keep=1").count("Deleted ") == 2
 
 
-@pytest.mark.parametrize("keep", [1, 2])
-def test_the_last_backup_before_the_revision_fell_is_never_pruned(raftkv_node, tmp_path, keep):
+def restart_empty(cluster, node, writes):
+    node.kill()
+    shutil.rmtree(node.data)
+    node.start()
+    cluster.wait_ready([node])
+    put(node, writes)
+
+
+@pytest.mark.parametrize(("keep", "writes"), [(1, 0), (2, 0), (1, 9)])
+def test_the_last_backup_before_an_empty_restart_is_never_pruned(raftkv_node, tmp_path, keep, writes):
     (node,), directory = raftkv_node.nodes, tmp_path / "backups"
     put(node, 3)
     back_up(node, directory, keep)
     (good,) = directory.iterdir()
     good.with_name("raftkv-29990101T000000Z.snapshot").write_bytes(good.read_bytes()[:-1])
-    node.kill()
-    shutil.rmtree(node.data)
-    node.start()
-    raftkv_node.wait_ready([node])
+    restart_empty(raftkv_node, node, writes)
     assert f"{good.name}.keep" in back_up(node, directory, keep)
     for _ in range(3):  # the new history overtakes the lost one
         put(node, 4)
         back_up(node, directory, keep)
     assert revisions(directory, good.name) == [4]
     assert len([*directory.glob("*.snapshot")]) == keep + 1
+
+
+@pytest.mark.parametrize(("file_format", "writes"), [("raftkv", 0), ("raftkv", 9), ("etcd", 0)])
+def test_save_keeps_the_file_from_before_an_empty_restart(raftkv_node, tmp_path, file_format, writes):
+    (node,), directory = raftkv_node.nodes, tmp_path / "backups"
+    directory.mkdir()
+    save = ("snapshot", "save", directory / "file", "--format", file_format)
+    put(node, 3)
+    raftkv([node], *save)
+    restart_empty(raftkv_node, node, writes)
+    assert ".old" in raftkv([node], *save)
+    assert ".old" not in raftkv([node], *save)
+    assert revisions(directory, "*") == [1 + writes, 4]
+
+
+def test_save_overwrites_the_file_of_any_member_of_the_same_cluster(start_cluster, tmp_path):
+    cluster, directory = start_cluster(RaftkvCluster, size=3), tmp_path / "backups"
+    directory.mkdir()
+    (directory / "file").write_text("no snapshot")
+    for node in cluster.nodes:
+        put(node, 1)
+        node.kill()
+        node.start()
+        cluster.wait_ready([node])
+        raftkv([node], "snapshot", "save", directory / "file")
+    assert revisions(directory, "*") == [4]
 
 
 def test_a_member_without_a_quorum_replaces_and_prunes_no_backup(start_cluster, tmp_path):

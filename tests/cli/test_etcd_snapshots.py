@@ -78,7 +78,7 @@ def test_data_is_the_same_after_etcd_to_raftkv_to_etcd(tmp_path: Path) -> None:
         fill(first.nodes[0])
         expected = content(first.nodes[0])
         tool(ETCDCTL, f"--endpoints={first.endpoints[0]}", "snapshot", "save", tmp_path / "1.db")
-    raftkv("snapshot", "restore", tmp_path / "1.db", "--data-dir", tmp_path / "data")
+    raftkv("snapshot", "restore", tmp_path / "1.db", "--data-dir", tmp_path / "data", "--bump-revision=0")
     with RaftkvCluster(tmp_path / "2", options={"data-dir": str(tmp_path / "data")}) as second:
         assert content(second.nodes[0]) == expected
         tool(ETCDCTL, f"--endpoints={second.endpoints[0]}", "snapshot", "save", tmp_path / "2.db")
@@ -112,7 +112,7 @@ def test_data_directory_of_a_killed_etcd_is_restored_with_the_rest_of_its_log(tm
         node.kill()
         with Database(node.data / "member" / "snap" / "db") as database:
             assert not list(database.rows(b"authUsers")), "the log has nothing that the database lacks"
-        raftkv("snapshot", "restore", source, "--data-dir", tmp_path / "data")
+        raftkv("snapshot", "restore", source, "--data-dir", tmp_path / "data", "--bump-revision=0")
     with RaftkvCluster(tmp_path / "2", options={"data-dir": str(tmp_path / "data")}) as second:
         assert content(second.nodes[0]) == expected
 

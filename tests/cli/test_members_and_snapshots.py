@@ -142,7 +142,7 @@ def test_a_snapshot_is_saved_checked_and_restored(raftkv: Shell, own: ServerClus
     assert b"is not empty" in raftkv("snapshot", "restore", str(file), "--data-dir", str(data), code=2)
     with RaftkvCluster(tmp_path, options={"data-dir": str(data)}) as again:
         assert etcdctl(again, "get", "key3").endswith(b"valuevaluevalue\n")
-        assert json.loads(etcdctl(again, "get", "k", "-w", "json"))["header"]["revision"] == revision + 1000
+        assert json.loads(etcdctl(again, "get", "k", "-w", "json"))["header"]["revision"] > revision + 1000
         names = [line.split(", ")[2] for line in etcdctl(again, "member", "list").decode().splitlines()]
         assert names == ["node1"]  # it tells its name anew
 
@@ -204,7 +204,7 @@ def test_a_downgrade_is_validated_enabled_and_cancelled(raftkv: Shell, own: Serv
         (("member", "remove", "xyz"), b"expecting ID in Hex"),
         (("member", "add", "x"), b"--peer-urls"),
         (("member", "promote", "5"), b"member not found"),
-        (("snapshot", "restore", "f", "--bump-revision=1"), b"--mark-compacted"),
+        (("snapshot", "restore", "f", "--bump-revision=0", "--mark-compacted"), b"--mark-compacted"),
         (("snapshot", "restore", "f", "--name=x"), b"--initial-cluster"),
     ],
 )

@@ -26,7 +26,7 @@ def restore(cluster, file, restore_one):
             "initial-cluster": members,
             "initial-advertise-peer-urls": node.peer_url,
         }
-        restore_one("snapshot", "restore", file, *(f"--{name}={value}" for name, value in flags.items()))
+        restore_one("snapshot", "restore", file, "--bump-revision=0", *(f"--{name}={value}" for name, value in flags.items()))
 
 
 def by_raftkv(*arguments):

@@ -20,7 +20,8 @@ from raftkv_chaos.sim.campaign import ExecutorError, make_executor, run_cases
 from raftkv_chaos.sim.case import Case
 from raftkv_chaos.sim.command import sim
 from raftkv_chaos.sim.machine.loop import VirtualLoop
-from raftkv_chaos.sim.machine.python_time import START_UNIX_S, simulated_time
+from raftkv_chaos.sim.machine.machine_time import START_UNIX_S
+from raftkv_chaos.sim.machine.python_time import simulated_time
 from raftkv_chaos.sim.report import write_report
 from raftkv_chaos.sim.run import OK, VIOLATION, SeedResult
 from raftkv_chaos.sim.shrinking import Shrinker

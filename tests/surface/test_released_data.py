@@ -79,5 +79,5 @@ def test_data_backups_and_metrics_of_a_release(release, tmp_path):
             node.peer_url,
             f"--initial-cluster={node.name}={node.peer_url}",
         )
-        python(ROOT, *raftkv, "snapshot", "restore", backup, "--data-dir", node.data, *member)
+        python(ROOT, *raftkv, "snapshot", "restore", backup, "--data-dir", node.data, *member, "--bump-revision=0")
         assert restart(current) == saved

@@ -10,6 +10,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from pathlib import Path
 from traceback import format_exception
 from typing import Protocol
 
@@ -18,6 +19,7 @@ from raftkv.errors import ConfigError, RemovedMemberError, RequestError, Storage
 from raftkv.pb.command import ChangeMember
 from raftkv.pb.rpc import Member
 from raftkv.server.raft.messages import Message
+from raftkv.server.replica.backup.restore import RestoredMember, restore_engine
 from raftkv.server.replica.bootstrap import bootstrap_cluster, cluster_id, find_added_member, first_members, join_cluster
 from raftkv.server.state.command import CHANGE_MEMBER, body
 from raftkv.server.storage.identity import Identity
@@ -275,6 +277,24 @@ class SimCluster:
             self._ended_with = max(self._ended_with, _applied_voters(machine))
             machine.end(self.network, power=power, graceful=graceful)
             self.sockets.end(number, power=power)
+
+    def restore(self, backup: Path) -> None:
+        """Stops all machines, and replaces their data as `snapshot restore` does. The checks of the log begin anew."""
+        urls = {member.name: member.peerURLs for member in self.first_members}
+        for number, machine in self.machines.items():
+            self.end(number, power=False)
+            name, engine = f"n{number}", SimEngine()
+            new = RestoredMember(
+                name=name,
+                members=urls,
+                peer_urls=urls[name],
+                token=ServerConfig().initial_cluster_token,
+                bump_revision=1_000_000,
+            )
+            self.environment.cluster_id, member_id, _ = restore_engine(backup, engine, new, lambda *_: None)
+            self.rename(machine, member_id)
+            machine.engine = engine.prepared()
+        self.invariants, self._reads, self._costs = SimInvariants(None), ReadIndexes(), StepCosts()
 
     def is_corrupted(self, number: int) -> bool:
         """Returns whether stored data of this machine was corrupted."""

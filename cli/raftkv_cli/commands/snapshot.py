@@ -14,10 +14,10 @@ import click
 from raftkv.config import parse_cluster, parse_urls
 from raftkv.errors import RaftKVError, SnapshotFileError
 from raftkv.server.storage.data_dir import close_to_others, hide_new_files
-from raftkv_cli.backups import STALE, backup_name, delete_leftovers, keep_if_ahead, list_backups
+from raftkv_cli.backups import STALE, backup_name, delete_leftovers, keep_other_history, list_backups, move_other_history
 from raftkv_cli.cli_context import CliContext, with_cli_context, write_all
 from raftkv_cli.command import Group
-from raftkv_cli.files import as_regular_file, is_regular_file, open_output, open_part, publish_part
+from raftkv_cli.files import STDIO, as_regular_file, is_regular_file, open_output, open_part, publish_part
 from raftkv_cli.formats.snapshot import SnapshotStatus
 from raftkv_cli.options.parameter_types import Number, PathType
 from raftkv_cli.processes.signals import cleanup_on_stop, run_interruptible
@@ -66,6 +66,7 @@ def save(cli: CliContext, /, *, file: Path, file_format: str) -> None:
 
     A regular file appears only when it is complete and its checksum matches. FILE may also be a pipe, or - for standard output.
     If a quorum confirms none of the endpoints, it writes FILE.stale instead, or the pipe, and exits with 1.
+    If FILE has a snapshot of another history, as after an empty restart or a restore, that stays as FILE.TIME.old.
     """
     with cleanup_on_stop(), open_output(file) as target:
         if run_interruptible(_save(cli, target, etcd_format=file_format == "etcd")) is None:
@@ -74,6 +75,10 @@ def save(cli: CliContext, /, *, file: Path, file_format: str) -> None:
                 publish_part(target, file)
             target.flush()
             raise _may_be_stale(file)
+        if file != STDIO and file.is_file():
+            target.flush()
+            if moved := move_other_history(file.resolve(), Path(target.name)):
+                click.echo(moved)
     click.echo(f"Snapshot saved at {file}", err=not is_regular_file(file))
 
 
@@ -86,7 +91,7 @@ def backup(cli: CliContext, /, *, directory: Path, keep: int) -> None:
 
     The file gets its name, raftkv-TIME.snapshot, only after it was read again. If anything fails, no snapshot is deleted.
     If a quorum confirms none of the endpoints, the name ends with .stale, and the command exits with 1.
-    When the revision falls, as after a member has restarted empty, the previous snapshot is never deleted.
+    When the cluster has another history, as after an empty restart or a restore, the previous snapshot is never deleted.
     """
     from raftkv.server.replica.backup.restore import snapshot_file_status
 
@@ -108,13 +113,13 @@ def backup(cli: CliContext, /, *, directory: Path, keep: int) -> None:
             _delete([each for each in stale if each != file], "a newer one was saved")
             raise _may_be_stale(file)
         with spinner("comparing with the previous snapshot"):
-            fallen = keep_if_ahead(earlier, found.revision)
+            kept = keep_other_history(earlier, Path(part.name))
         publish_part(part, file)
     if cli.settings.write_out == "simple":
         click.echo(f"Snapshot saved at {file}\n{file.name}: ", nl=False)
     cli.show(SnapshotStatus(found.checksum, found.revision, found.keys, found.size))
-    if fallen and cli.settings.write_out == "simple":
-        click.echo(fallen)
+    if kept and cli.settings.write_out == "simple":
+        click.echo(kept)
     _delete([each for each in list_backups(directory) if each in earlier][keep - 1 :], f"--keep {keep}")
 
 
@@ -257,7 +262,7 @@ def status(cli: CliContext, /, *, file: Path) -> None:
     raftkv snapshot restore backup.snapshot --name a --data-dir a.raftkv \\
       --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380 \\
       --initial-advertise-peer-urls http://10.0.0.1:2380
-    raftkv snapshot restore /var/lib/etcd --data-dir /var/lib/raftkv
+    raftkv snapshot restore /var/lib/etcd --data-dir /var/lib/raftkv --bump-revision 0
     raftkv snapshot restore /var/lib/raftkv.damaged --salvage --data-dir /var/lib/raftkv
     """,
 )
@@ -276,8 +281,14 @@ def status(cli: CliContext, /, *, file: Path) -> None:
     is_flag=True,
     help="Accept a file without a valid checksum at its end, such as a copy of member/snap/db.",
 )
-@click.option("--bump-revision", type=Number(0), default=0, help="Number to add to the revision.")
-@click.option("--mark-compacted", is_flag=True, help="Mark all history as compacted; needed with --bump-revision.")
+@click.option(
+    "--bump-revision",
+    type=Number(0),
+    default=1_000_000,
+    show_default=True,
+    help="The least number to add to the revision. 0: an exact copy with history and leases, if no write has followed FILE.",
+)
+@click.option("--mark-compacted", is_flag=True, help="As in etcdutl; implied by --bump-revision above 0.")
 @click.option(
     "--salvage",
     is_flag=True,
@@ -303,16 +314,19 @@ def restore(
     FILE is a snapshot of raftkv or etcd, - for standard input, or the data directory of a stopped etcd. Restore each member from the
     same FILE, with its own name and URLs, then start all of them. To replace one member of a running cluster, do not restore:
     start it with an empty data directory and --initial-cluster-state auto.
+
+    The new cluster repeats no revision or fencing token, has no history, and lets all restored leases expire.
     """
     from raftkv.server.replica.backup.restore import RestoredMember, restore_file
 
+    if mark_compacted and not bump_revision:
+        raise click.UsageError("--mark-compacted contradicts --bump-revision 0: remove one of them")
     new = RestoredMember(
         name=name,
         members=parse_cluster(initial_cluster),
         peer_urls=[str(url) for url in parse_urls(initial_advertise_peer_urls, "initial-advertise-peer-urls")],
         token=initial_cluster_token,
         bump_revision=bump_revision,
-        mark_compacted=mark_compacted,
         allow_anonymous=allow_anonymous,
     )
     directory = data_dir if data_dir is not None else Path(f"{name}.raftkv")

@@ -45,6 +45,7 @@ def replica_settings(config: ServerConfig, identity: Identity) -> ReplicaSetting
     return ReplicaSettings(
         cluster_id=identity.cluster_id,
         node_id=identity.node_id,
+        started_unix_s=unix_time(),
         tick_s=config.heartbeat_interval / 1000,
         election_timeout_s=config.election_timeout / 1000,
         leader_priority=config.leader_priority,

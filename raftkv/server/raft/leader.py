@@ -61,9 +61,9 @@ class Leader:
             ReadIndex: self._on_read_index,
         }
 
-    def start(self, data: bytes) -> None:
-        """Appends the entry that commits the term, which also announces the leader."""
-        self._append([(EntryKind.NORMAL, data)], len(data))
+    def start(self, entries: tuple[bytes, ...]) -> None:
+        """Appends the entries that commit the term, which also announces the leader."""
+        self._append([(EntryKind.NORMAL, data) for data in entries], sum(map(len, entries)))
 
     # --- time ------------------------------------------------------------------------------------------------------
 

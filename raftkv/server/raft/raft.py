@@ -70,7 +70,7 @@ class Raft:
         self._persistence = Persistence(self._node, hard_state)
         self._role: RoleBehaviour = Follower(self._node, self)
         self._reported = self._soft_state()
-        self._first_entry = b""
+        self._first_entries: tuple[bytes, ...] = ()
 
     def _membership_history(self, membership: Membership) -> MembershipHistory:
         memberships = MembershipHistory(self._log.applied, membership)
@@ -126,9 +126,9 @@ class Raft:
         role.append_urgent(data)
         return self._node.term
 
-    def begin_terms_with(self, data: bytes) -> None:
-        """Sets the data of the first entry of each later term in which this node leads. No proposal can precede that entry."""
-        self._first_entry = data
+    def begin_terms_with(self, *entries: bytes) -> None:
+        """Sets the data of the first entries of each later term in which this node leads. No proposal can precede them."""
+        self._first_entries = entries
 
     def read_index(self, context: bytes) -> None:
         """Requests a read index. `Ready.reads` returns it, or `Ready.dropped_reads` returns `context`.
@@ -405,7 +405,7 @@ class Raft:
         assert self._node.vote == self._node.node_id, "only a candidate can win"
         leader = Leader(self._node, self)
         self._change_role(leader, self._node.node_id)
-        leader.start(self._first_entry)
+        leader.start(self._first_entries or (b"",))
 
     def _change_role(self, role: RoleBehaviour, leader_id: int) -> None:
         self._role.on_exit()

@@ -21,6 +21,8 @@ class ReplicaSettings:
 
     cluster_id: int
     node_id: int
+    started_unix_s: float = 0.0
+    """The time of day at this start, from which the first leader of a restored cluster takes its revision."""
     tick_s: float = 0.1
     """The heartbeat interval."""
     election_timeout_s: float = 1.0

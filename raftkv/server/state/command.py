@@ -107,7 +107,7 @@ DELETE_RANGE = _command(
 TXN = _command(
     "txn",
     KEYS,
-    lambda state, request: state.store.txn(request, state.response_data),
+    lambda state, request: state.txn(request),
     (5, rpc.TxnResponse),
     writes=True,
     needs_space=contains_put,
@@ -180,6 +180,7 @@ DROP_RECORDED_RESPONSES = _command(
     "drop_recorded_responses", INTERNAL, lambda state, request: state.drop_recorded_responses(request)
 )
 HONOR_ACKNOWLEDGEMENTS = _command("honor_acknowledgements", INTERNAL, lambda state, _: state.honor_acknowledgements())
+FINISH_RESTORE = _command("finish_restore", INTERNAL, lambda state, request: state.finish_restore(request))
 SET_DOWNGRADE = _command("set_downgrade", INTERNAL, lambda state, request: state.set_downgrade(request))
 
 # --- users, roles and quotas ------------------------------------------------------------------------------------------

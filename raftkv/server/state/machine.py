@@ -217,7 +217,7 @@ class StateMachine(StateParts):
             permissions = self.auth.valid_permissions(head.user, head.auth_revision)
             if permissions is None or not allows_plain_write(permissions, key, lease, self._lease_keys):
                 return None
-        if not self._begin_plain(head) or (lease and not self.lessor.exists(lease)):
+        if not self._begin_plain(head) or (lease and not self.lessor.is_usable(lease)):
             return None
         return self._finish_plain(entry, head, None, (self.store.put_plain(key, value, lease),))
 
@@ -226,6 +226,9 @@ class StateMachine(StateParts):
             permissions = self.auth.valid_permissions(head.user, head.auth_revision)
             if permissions is None or not allows_plain_txn(permissions, txn, self._lease_keys):
                 return None
+        frozen = self.lessor.frozen
+        if frozen and not isinstance(txn, list) and any(each and each.lease in frozen for each in (txn.success, txn.failure)):
+            return None
         result = self.store.txn_plain(txn) if self._begin_plain(head) else None
         return None if result is None else self._finish_plain(entry, head, result[0], result[1])
 

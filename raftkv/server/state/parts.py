@@ -4,10 +4,12 @@ from collections.abc import Sequence
 
 from google.protobuf.message import Message
 
+from raftkv.errors import LeaseNotFoundError
 from raftkv.pb.command import (
     ChangeMember,
     DropRecordedResponses,
     ExpireLeases,
+    FinishRestore,
     IssueToken,
     LimitRecordedResponses,
     SetClusterVersion,
@@ -15,7 +17,7 @@ from raftkv.pb.command import (
     SetMember,
 )
 from raftkv.pb.quota import SetQuotaRequest
-from raftkv.pb.rpc import AlarmRequest, AuthRoleDeleteRequest, LeaseRevokeRequest, Member
+from raftkv.pb.rpc import AlarmRequest, AuthRoleDeleteRequest, LeaseRevokeRequest, Member, TxnRequest
 from raftkv.server.raft.messages import Membership
 from raftkv.server.state.alarms import AlarmStore
 from raftkv.server.state.auth.permissions import Keys
@@ -25,9 +27,11 @@ from raftkv.server.state.lease import LeaseApplier, Lessor
 from raftkv.server.state.lighthouse import LighthouseQuorums
 from raftkv.server.state.members import Members
 from raftkv.server.state.mvcc import Event, MvccStore, SlicedWork
+from raftkv.server.state.mvcc.checks import leases_of
 from raftkv.server.state.mvcc.response_data import ResponseData
 from raftkv.server.state.mvcc.sliced_work import begin
 from raftkv.server.state.quotas import TenantQuotas
+from raftkv.server.state.restoration import Restoration
 from raftkv.server.state.updates import UpdateApplier
 from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import Overlay
@@ -45,11 +49,12 @@ class StateParts:
     def __init__(self, state: Overlay, store: MvccStore | None = None) -> None:
         self._state = state
         self.lessor = Lessor(state)
-        self.store: MvccStore = store if store is not None else MvccStore(state, self.lessor.exists, self.lessor)
+        self.store: MvccStore = store if store is not None else MvccStore(state, self.lessor.is_usable, self.lessor)
         self.leases: LeaseApplier = LeaseApplier(self.lessor, self.store)
         self.updates: UpdateApplier = UpdateApplier(self.store)
         self.rendezvous: JobStore = JobStore(state, self.store, self.lessor)
         self.lighthouses: LighthouseQuorums = LighthouseQuorums(state, self.store)
+        self.restoration: Restoration = Restoration(state, self.store, self.lessor)
         self.applied_index = 0
         self.applied_term = 0
         self.entry_term: int = 0
@@ -99,6 +104,12 @@ class StateParts:
 
     # --- commands --------------------------------------------------------------------------------------------------------
 
+    def txn(self, request: TxnRequest) -> Result | SlicedWork[Result]:
+        """A frozen lease fails it in either branch. Otherwise "put my key unless it exists" would take over a restored hold."""
+        if self.lessor.frozen and not self.lessor.frozen.isdisjoint(leases_of(request)):
+            raise LeaseNotFoundError
+        return self.store.txn(request, self.response_data)
+
     def apply_alarm(self, request: AlarmRequest) -> Result:
         return self._alarms.apply(request, self.store.revision), ()
 
@@ -112,6 +123,10 @@ class StateParts:
     def set_cluster_version(self, request: SetClusterVersion) -> Result:
         self.cluster_version = request.version
         self._state.put(Table.STATE, _VERSION_ROW, request.version.encode())
+        return None, ()
+
+    def finish_restore(self, request: FinishRestore) -> Result:
+        self.restoration.finish(self.applied_index, request.revision)
         return None, ()
 
     def set_downgrade(self, request: SetDowngrade) -> Result:

@@ -27,7 +27,7 @@ def create_data_dir(path: Path) -> None:
     try:
         if (path / "member" / "wal").is_dir():
             raise StorageError(
-                f"data directory {path} holds data of etcd: stop etcd, run `raftkv snapshot restore {path} --data-dir NEW` with the "
+                f"data directory {path} holds data of etcd: stop etcd, run `raftkv snapshot restore {path} --data-dir NEW --bump-revision 0` with the "
                 "--name, --initial-cluster and --initial-advertise-peer-urls of this member, and start with --data-dir NEW; "
                 "or copy the keys from the running etcd with `raftkv migrate`"
             )

@@ -5,7 +5,7 @@ r"""raftkv's own format of snapshot files, which `raftkv snapshot save` requests
 A frame is four bytes of length, big-endian, and a message: a SnapshotHead, SnapshotRows of one table each, and an empty
 SnapshotRows with the checksum of them all (raftkv/server/storage/snapshot.py). Zeros pad the file to a multiple of 512, because
 etcd's tools recognize a file with a checksum by its size. The 2 is the version of this format. Table LIVE is not in the file, because
-HISTORY has its rows, too: each value would be there twice. Version 1 has LIVE.
+HISTORY has its rows, too: each value would be there twice. Version 1 has LIVE. From 0.10 on, the head has the ids of the members' data directories.
 
 The file has rows, not files of RocksDB, so every version of raftkv that knows the tables can read it.
 """
@@ -21,6 +21,7 @@ from raftkv.errors import SnapshotFileError
 from raftkv.pb import raft as pb
 from raftkv.server.raft.messages import SnapshotMetadata
 from raftkv.server.storage.engine import Reader, Table
+from raftkv.server.storage.identity import read_directory_ids
 from raftkv.server.storage.snapshot import snapshot_messages
 
 MAGIC = b"raftkv snapshot 2\n"
@@ -66,6 +67,8 @@ def _pieces(view: Reader, snapshot: SnapshotMetadata) -> Iterator[bytes]:
     length = len(MAGIC)
     yield MAGIC
     for message in snapshot_messages(view, snapshot, chunk_bytes=CHUNK_BYTES, omitted=Table.LIVE):
+        if isinstance(message, pb.SnapshotHead):
+            message.directory_ids.extend(read_directory_ids(view).values())
         frame = message.SerializeToString()
         length += _LENGTH_BYTES + len(frame)
         yield len(frame).to_bytes(_LENGTH_BYTES, "big") + frame

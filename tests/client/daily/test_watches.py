@@ -80,7 +80,8 @@ def test_a_running_watch_reports_that_the_cluster_was_restored_from_an_older_bac
             watch.next(timeout=30.0)
 
 
-def test_running_watch_notices_a_restored_cluster_that_has_gone_beyond_its_position(tmp_path):
+@pytest.mark.parametrize("flags", [[], ["--bump-revision=0"]], ids=["default", "exact"])
+def test_running_watch_notices_a_restored_cluster_that_has_gone_beyond_its_position(tmp_path, flags):
     with RaftkvCluster(tmp_path) as cluster, Ports() as ports:
         (node,) = cluster.nodes
         usual, elsewhere = node.endpoint, f"127.0.0.1:{ports.take()}"
@@ -94,7 +95,7 @@ def test_running_watch_notices_a_restored_cluster_that_has_gone_beyond_its_posit
             shutil.rmtree(node.data)
             restore = ["snapshot", "restore", tmp_path / "backup", "--name", node.name, "--data-dir", node.data]
             member = ["--initial-cluster", f"{node.name}={node.peer_url}", "--initial-advertise-peer-urls", node.peer_url]
-            assert run_raftkv(*restore, *member).returncode == 0
+            assert run_raftkv(*restore, *member, *flags).returncode == 0
             command = node.process.command
             node.process.command = [part.replace(usual, elsewhere) for part in command]
             node.start()

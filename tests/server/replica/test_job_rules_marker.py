@@ -32,7 +32,7 @@ async def led_without_the_marker(cluster):
     old, new, absent = cluster.nodes.values()
     absent.crash()
     old.replica._marker.pending = False
-    old.replica._raft.begin_terms_with(b"")
+    old.replica._raft.begin_terms_with()
     old.replica._raft.campaign()
     old.replica.wake()
     assert await cluster.leader() is old

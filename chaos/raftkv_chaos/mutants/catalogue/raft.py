@@ -432,7 +432,7 @@ READ_BUGS = (
         "a new leader appends no entry of its own",
         LEADER,
         "Leader.start",
-        "self._append([(EntryKind.NORMAL, data)], len(data))",
+        "self._append([(EntryKind.NORMAL, data) for data in entries], sum(map(len, entries)))",
         "self._heartbeat_elapsed = 0",
         PAPER,
     ),

@@ -15,6 +15,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
+START_UNIX_S = 1_750_000_000.0
+"""The wall clock at the start of each simulation, in seconds since 1970."""
 PREEMPTION_S = 0.005
 """How long a preempted process waits: the longest share of a turn that sliced work gets."""
 RUN_AHEAD_S = 0.0002

@@ -54,7 +54,7 @@ from raftkv.tracing import Sampling
 from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.knobs import Knobs
 from raftkv_chaos.sim.machine.disk import SimEngine, SimStorage, no_failpoint
-from raftkv_chaos.sim.machine.machine_time import MachineTime, PowerLossError
+from raftkv_chaos.sim.machine.machine_time import START_UNIX_S, MachineTime, PowerLossError
 from raftkv_chaos.sim.machine.network import SimNetwork
 from raftkv_chaos.sim.machine.passwords import SimPasswords
 from raftkv_chaos.sim.machine.sockets import CURRENT_HOST, Host
@@ -169,7 +169,7 @@ class NodeInstance:
         config = knobs.raft(self.member_id)
         components = load_components(self.engine, self.storage, self.time, config, raft_rng=raft_rng, rng=replica_rng)
         self.machine, self.raft = components.machine, components.raft
-        settings = _settings(environment.cluster_id, machine, knobs)
+        settings = _settings(environment.cluster_id, machine, knobs, START_UNIX_S + loop.time() + machine.ahead_s)
         self.replica = Replica(settings, components, self.time, self.tasks)  # type: ignore[arg-type] # the part of a loop that it uses
         self.replica.failed.add_done_callback(self._on_replica_failure)
         self.replica.watches.backlog_limit = BacklogLimit(knobs.watch_backlog_bytes)
@@ -275,10 +275,11 @@ class NodeInstance:
             self._environment.on_exit(self, error)
 
 
-def _settings(cluster_id: int, machine: "SimMachine", knobs: Knobs) -> ReplicaSettings:
+def _settings(cluster_id: int, machine: "SimMachine", knobs: Knobs, unix_s: float) -> ReplicaSettings:
     return ReplicaSettings(
         cluster_id=cluster_id,
         node_id=machine.member_id,
+        started_unix_s=unix_s,
         tick_s=knobs.tick_s,
         election_timeout_s=knobs.election_timeout_s,
         leader_priority=knobs.leader_priorities[(machine.number - 1) % len(knobs.leader_priorities)],

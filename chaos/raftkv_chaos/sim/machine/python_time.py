@@ -10,11 +10,8 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from raftkv_chaos.sim.machine.machine_time import current, forget_current
+from raftkv_chaos.sim.machine.machine_time import START_UNIX_S, current, forget_current
 from raftkv_chaos.sim.machine.process import ClientProcess
-
-START_UNIX_S = 1_750_000_000.0
-"""The wall clock at the start of each simulation, in seconds since 1970."""
 
 
 @contextmanager

@@ -27,8 +27,7 @@
       fi
       [ -f "/backups/$SNAPSHOT" ] || { echo "there is no $SNAPSHOT; set restore.snapshot to one of:"; ls /backups; exit 1; } >&2
       raftkv snapshot restore "/backups/$SNAPSHOT" --data-dir=data --name={{ $pod }} \
-        --initial-cluster={{ $pod }}={{ $url }} --initial-advertise-peer-urls={{ $url }} \
-        --bump-revision=1000000000 --mark-compacted
+        --initial-cluster={{ $pod }}={{ $url }} --initial-advertise-peer-urls={{ $url }}
       echo "$SNAPSHOT" >restored-from
   resources:
     {{- toYaml .Values.resources | nindent 4 }}

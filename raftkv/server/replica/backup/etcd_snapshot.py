@@ -118,7 +118,7 @@ def _leases(view: Reader) -> Iterator[list[Row]]:
 
 
 def _lease(row: bytes, times: bytes) -> bytes:
-    ttl_s, remaining_s = LEASE_TIMES.unpack(times)
+    ttl_s, remaining_s = LEASE_TIMES.unpack_from(times)
     return Lease(ID=int.from_bytes(row, "big", signed=True), TTL=ttl_s, RemainingTTL=remaining_s).SerializeToString()
 
 

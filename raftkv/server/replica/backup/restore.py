@@ -27,7 +27,6 @@ from raftkv.bbolt import Database
 from raftkv.errors import ConfigError, PeerError, SnapshotFileError
 from raftkv.pb import raft as pb
 from raftkv.pb.kv import KeyValue
-from raftkv.pb.rpc import CompactionRequest
 from raftkv.server.replica.backup.etcd_import import EtcdImport
 from raftkv.server.replica.backup.etcd_snapshot import REVISION, TOMBSTONE
 from raftkv.server.replica.backup.etcd_wal import read_wal
@@ -48,6 +47,7 @@ from raftkv.server.storage.snapshot import SnapshotReceiver
 from raftkv.server.storage.snapshot_file import Progress, SnapshotFile, check_sha256, has_own_format
 
 log = structlog.get_logger(__name__)
+_BATCH_BYTES = 16 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,9 +60,7 @@ class RestoredMember:
     peer_urls: Sequence[str]
     token: str
     bump_revision: int = 0
-    """Added to the revision, so that clients that saw later revisions than the snapshot has do not see them again."""
-    mark_compacted: bool = False
-    """Compacts all history, so that watches from earlier revisions end instead of missing events."""
+    """The least that is added to the revision (raftkv.server.state.restoration); 0: the data stays exactly as it is."""
     allow_anonymous: bool = False
     """A salvage may drop authentication."""
 
@@ -72,8 +70,6 @@ class RestoredMember:
             raise ConfigError(f"--initial-cluster: does not contain this member, {self.name!r}")
         if set(self.members[self.name]) != set(self.peer_urls):
             raise ConfigError(f"--initial-cluster: has other URLs for {self.name!r} than --initial-advertise-peer-urls")
-        if (self.bump_revision > 0) != self.mark_compacted:
-            raise ConfigError("--mark-compacted: must be used together with --bump-revision")
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +82,40 @@ class SnapshotFileStatus:
     keys: int
     """Number of live keys."""
     size: int
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotOrigin:
+    """The history that a snapshot file belongs to, and its place there."""
+
+    revision: int
+    directory_ids: frozenset[int] = frozenset()
+    """Of the members. Empty in etcd's format, and from a member of 0.9."""
+
+    def continues(self, earlier: "SnapshotOrigin") -> bool:
+        """False if the cluster has lost or replaced the data of the earlier snapshot, or is another one."""
+        are_known = bool(self.directory_ids and earlier.directory_ids)
+        return self.revision >= earlier.revision and not (are_known and self.directory_ids.isdisjoint(earlier.directory_ids))
+
+
+def snapshot_file_origin(file: Path) -> SnapshotOrigin:
+    """Compares no checksum, and reads only the beginning of a file in raftkv's format. Raises SnapshotFileError."""
+    if not has_own_format(file):
+        return SnapshotOrigin(_etcd_status(file, lambda *_: None).revision)
+    ids = frozenset[int]()
+    for message in SnapshotFile(file).messages(lambda *_: None):
+        if isinstance(message, pb.SnapshotHead):
+            ids = frozenset(message.directory_ids)
+        elif revision := _revision_in(message):
+            return SnapshotOrigin(revision, ids)
+    return SnapshotOrigin(1, ids)
+
+
+def _revision_in(rows: pb.SnapshotRows) -> int:
+    """The store's revision; 0 if these rows do not have it."""
+    if rows.table == Table.STATE and METADATA_ROW in rows.keys:
+        return StoreMetadata.decode(rows.values[list(rows.keys).index(METADATA_ROW)]).revision
+    return 0
 
 
 def snapshot_file_status(file: Path, progress: Progress) -> SnapshotFileStatus:
@@ -111,8 +141,7 @@ def _own_status(archive: SnapshotFile, progress: Progress) -> SnapshotFileStatus
             continue
         checksum = message.crc32
         keys += sum(1 for _ in live.completed_by(message))
-        if message.table == Table.STATE and METADATA_ROW in message.keys:
-            revision = StoreMetadata.decode(message.values[list(message.keys).index(METADATA_ROW)]).revision
+        revision = _revision_in(message) or revision
     return SnapshotFileStatus(checksum, revision, keys, archive.size)
 
 
@@ -219,10 +248,9 @@ def _fill(source: Path, directory: Path, new: RestoredMember, progress: Progress
     engine = RocksEngine(directory)
     try:
         if own:
-            _receive(SnapshotFile(source), engine, progress)
-        else:
-            with Database(source) as database:
-                EtcdImport(database, engine, progress).run()
+            return restore_engine(source, engine, new, progress)
+        with Database(source) as database:
+            EtcdImport(database, engine, progress).run()
         return _initialize(engine, new, wal)
     finally:
         engine.close()
@@ -232,6 +260,12 @@ def _salvage(source: Path, directory: Path, new: RestoredMember) -> Identity:
     with closing(RocksEngine(directory)) as engine:
         salvage_keys(source, engine, directory, allow_anonymous=new.allow_anonymous)
         return _initialize(engine, new, None)
+
+
+def restore_engine(file: Path, engine: Engine, new: RestoredMember, progress: Progress) -> Identity:
+    """As `restore_file`, from a snapshot in raftkv's format into an empty engine."""
+    _receive(SnapshotFile(file), engine, progress)
+    return _initialize(engine, new, None)
 
 
 def _receive(archive: SnapshotFile, engine: Engine, progress: Progress) -> None:
@@ -261,9 +295,11 @@ def _initialize(engine: Engine, new: RestoredMember, wal: Path | None) -> Identi
             finish(machine.apply(entry, no_response))
     members = first_members(new.members, new.token)
     machine.bootstrap(membership_of(members), list(members.values()), index=machine.applied_index, term=machine.applied_term)
-    machine.store.bump_revision(new.bump_revision)
-    if new.mark_compacted:
-        machine.store.compact(CompactionRequest(revision=machine.store.revision))
+    if new.bump_revision:
+        for _ in machine.restoration.begin(machine.applied_index, new.bump_revision):
+            if overlay.pending_bytes > _BATCH_BYTES:
+                engine.write(Batch(rows=overlay.seal()), sync=False)
+                overlay.written()
     machine.record_progress()
     # Clients distinguish the histories by the cluster's id. All members have the same one, because they restore the same source.
     cluster = cluster_id((*members, machine.store.revision))

@@ -39,10 +39,22 @@ _EARLIER_LEADERS = "earlier leaders"
 class _LeaseTimer:
     """The timer of one lease."""
 
-    __slots__ = ("checkpoint", "checkpoint_row", "deadline", "ending", "others", "renewed_by", "row", "shortened_to", "ttl_s")
+    __slots__ = (
+        "checkpoint",
+        "checkpoint_row",
+        "deadline",
+        "ending",
+        "frozen",
+        "others",
+        "renewed_by",
+        "row",
+        "shortened_to",
+        "ttl_s",
+    )
 
-    def __init__(self, ttl_s: int, deadline: float) -> None:
-        self.ttl_s = ttl_s
+    def __init__(self, lease: Lease, deadline: float) -> None:
+        self.ttl_s = lease.ttl_s
+        self.frozen = lease.frozen
         self.deadline = deadline
         self.row = deadline
         """Its time in the heap. Rows with another time are outdated."""
@@ -83,7 +95,7 @@ class RenewalResult(NamedTuple):
     """The result of a renewal request."""
 
     ttls: list[int]
-    """The new TTL of each lease; 0: it does not exist."""
+    """The new TTL of each lease; 0: it does not exist, or is frozen."""
     ending: bool
     """Whether some leases are ending: retry when their revocation is settled. No lease may count as renewed before."""
     understated: list[int]
@@ -159,7 +171,7 @@ class LeaseExpiryQueue:
         return timed
 
     def _add(self, lease: Lease, deadline: float, since: float) -> _LeaseTimer:
-        timed = self._timed[lease.id] = _LeaseTimer(lease.ttl_s, deadline)
+        timed = self._timed[lease.id] = _LeaseTimer(lease, deadline)
         heappush(self._heap, (deadline, lease.id))
         self._remind(lease.id, timed, since + self._checkpoint_interval_s)
         return timed
@@ -197,7 +209,7 @@ class LeaseExpiryQueue:
         find = self._timed.get
         for lease_id in lease_ids:
             timed = find(lease_id) or self._untimed_one(lease_id)
-            if timed is None:
+            if timed is None or timed.frozen:
                 ttls.append(0)
                 continue
             ttls.append(timed.ttl_s)

@@ -11,7 +11,7 @@ it, and its successor may have confirmed renewals since.
 
 from collections.abc import Sequence
 
-from raftkv.errors import NotLeaderError
+from raftkv.errors import LeaseNotFoundError, NotLeaderError
 from raftkv.pb.command import CheckpointLeases, ExpireLeases
 from raftkv.pb.rpc import LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse
 from raftkv.server.state.lease.lessor import Lessor
@@ -42,10 +42,10 @@ class LeaseApplier:
 
     def revoke(self, request: LeaseRevokeRequest) -> SlicedWork[tuple[LeaseRevokeResponse, Events]]:
         """Revokes a lease and deletes its keys. Raises LeaseNotFoundError."""
-        events: Events = ()
-        if self._lessor.exists(request.ID):  # if not, remove raises the error
-            keys = yield from self._lessor.sorted_keys(request.ID)
-            events = yield from self._store.delete_groups([keys])
+        if not self._lessor.is_usable(request.ID):
+            raise LeaseNotFoundError
+        keys = yield from self._lessor.sorted_keys(request.ID)
+        events = yield from self._store.delete_groups([keys])
         self._lessor.remove(request.ID)
         self.revoked += 1
         response = LeaseRevokeResponse()

@@ -1,6 +1,6 @@
 """The leases and the keys that are attached to them.
 
-    LEASES       id u64              -> granted TTL i64, remaining TTL i64 (seconds)
+    LEASES       id u64              -> granted TTL i64, remaining TTL i64 (seconds), one further byte if it is frozen
     LEASE_KEYS   id u64, key         -> empty
 
     id is in LEASES            <=> it is in `leases`
@@ -9,6 +9,9 @@
 
 The remaining TTL is that of the last checkpoint. 0 means the full TTL: the lease was granted or renewed since. As in etcd an id
 may be negative; its row sorts after the others.
+
+A restore freezes all leases, because their clients may have released keys since the backup. A frozen lease only expires: it cannot be
+renewed or revoked, and gets no further keys.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -31,15 +34,17 @@ _pack_id = Struct(">q").pack
 _unpack_id = Struct(">q").unpack
 _times = Struct(">qq")
 _ID_BYTES = 8
+_FROZEN = b"\1"
 
 
 class Lease:
     """A lease and the keys that are attached to it."""
 
-    __slots__ = ("id", "keys", "ordered", "remaining_s", "ttl_s")
+    __slots__ = ("frozen", "id", "keys", "ordered", "remaining_s", "ttl_s")
 
-    def __init__(self, identifier: int, ttl_s: int, remaining_s: int = 0) -> None:
+    def __init__(self, identifier: int, ttl_s: int, remaining_s: int = 0, *, frozen: bool = False) -> None:
         self.id = identifier
+        self.frozen = frozen
         self.ttl_s = ttl_s
         """The granted TTL."""
         self.remaining_s = remaining_s
@@ -64,7 +69,7 @@ class Lease:
             self.ordered.clear(key, key + b"\0")
 
     def copy(self) -> "Lease":
-        copied = Lease(self.id, self.ttl_s, self.remaining_s)
+        copied = Lease(self.id, self.ttl_s, self.remaining_s, frozen=self.frozen)
         copied.keys = self.keys.copy()
         copied.ordered = None if self.ordered is None else self.ordered.fork()
         return copied
@@ -101,6 +106,8 @@ class Lessor:
         self._by_key: dict[bytes, int] = {}
         self.by_key: Mapping[bytes, int] = MappingProxyType(self._by_key)
         """The lease of each key that is attached to one."""
+        self.frozen: set[int] = set()
+        """The ids of the frozen leases. Read-only."""
         self.observer: LeaseObserver = _NoLeaseObserver()
 
     @property
@@ -111,6 +118,10 @@ class Lessor:
     def exists(self, lease_id: int) -> bool:
         """Returns whether the lease exists."""
         return lease_id in self._leases
+
+    def is_usable(self, lease_id: int) -> bool:
+        """Returns whether the lease exists, and is not frozen."""
+        return lease_id in self._leases and lease_id not in self.frozen
 
     def keys(self, lease_id: int) -> list[bytes]:
         """Returns the keys that are attached to a lease, sorted; none if the lease does not exist."""
@@ -133,9 +144,13 @@ class Lessor:
         """Reads the leases from the tables in slices, then replaces the current ones at once."""
         leases: dict[int, Lease] = {}
         by_key: dict[bytes, int] = {}
+        frozen: set[int] = set()
         for number, (row, value) in enumerate(self._state.scan(Table.LEASES), start=1):
             lease_id = _unpack_id(row)[0]
-            leases[lease_id] = Lease(lease_id, *_times.unpack(value))
+            ttl_s, remaining_s = _times.unpack_from(value)
+            leases[lease_id] = Lease(lease_id, ttl_s, remaining_s, frozen=value[_times.size :] == _FROZEN)
+            if leases[lease_id].frozen:
+                frozen.add(lease_id)
             if number % SLICE_ROWS == 0:
                 yield
         for number, (row, _) in enumerate(self._state.scan(Table.LEASE_KEYS), start=1):
@@ -144,7 +159,7 @@ class Lessor:
             by_key[key] = lease_id
             if number % SLICE_ROWS == 0:
                 yield
-        self._leases = leases
+        self._leases, self.frozen = leases, frozen
         self._by_key.clear()  # the store has a view of it
         self._by_key.update(by_key)
 
@@ -168,6 +183,13 @@ class Lessor:
             lease.remaining_s = remaining_s
             self._store(lease)
 
+    def freeze(self, lease_id: int) -> None:
+        """Freezes a lease, and gives it its full TTL, which a renewal after the backup may have promised."""
+        lease = self._leases[lease_id]
+        lease.frozen, lease.remaining_s = True, 0
+        self.frozen.add(lease_id)
+        self._store(lease)
+
     def remove(self, lease_id: int) -> None:
         """Removes a lease without keys.
 
@@ -178,6 +200,7 @@ class Lessor:
         if lease is None:
             raise LeaseNotFoundError
         assert not lease.keys, "a removed lease has keys"
+        self.frozen.discard(lease_id)
         self._state.delete(Table.LEASES, _pack_id(lease_id))
         self.observer.revoked(lease_id)
 
@@ -220,4 +243,5 @@ class Lessor:
         return replace
 
     def _store(self, lease: Lease) -> None:
-        self._state.put(Table.LEASES, _pack_id(lease.id), _times.pack(lease.ttl_s, lease.remaining_s))
+        times = _times.pack(lease.ttl_s, lease.remaining_s)
+        self._state.put(Table.LEASES, _pack_id(lease.id), times + _FROZEN if lease.frozen else times)

@@ -3,7 +3,7 @@
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from raftkv.errors import (
     DuplicateKeyError,
@@ -131,6 +131,15 @@ def contains_put(request: TxnRequest) -> bool:
             if operation.HasField("request_txn") and contains_put(operation.request_txn):
                 return True
     return False
+
+
+def leases_of(request: TxnRequest) -> Iterator[int]:
+    """The leases of the puts in all branches of a transaction."""
+    for operation in (*request.success, *request.failure):
+        if operation.HasField("request_put"):
+            yield operation.request_put.lease
+        elif operation.HasField("request_txn"):
+            yield from leases_of(operation.request_txn)
 
 
 def plain_puts(operations: Sequence[RequestOp]) -> list[tuple[bytes, bytes]] | None:

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from raftkv.errors import CompactedError, FutureRevisionError, LeaseNotFoundError, ResponseTooLargeError
+from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import (
     CompactionRequest,
     CompactionResponse,
@@ -388,6 +389,17 @@ class MvccStore(ReadableStore):
     def bump_revision(self, count: int) -> None:
         """Increases the revision of restored data, because clients may have seen later revisions than the backup has."""
         self.revision += count
+
+    def renumber(self, key: bytes) -> None:
+        """Creates a live key again at the next revision, with its value and lease. For restored data: no watcher is notified."""
+        old, main = KeyValue.FromString(self._state.get(_LIVE, key) or b""), self.revision + 1
+        encoded = plain_version(key, old.value, main, main, 1, lease=old.lease)
+        self._index.add(key, stamp_of_row(key, encoded))
+        self._write(key, encoded, created=False)
+
+    def create_revision(self, key: bytes) -> int:
+        """That of a live key."""
+        return create_revision_and_version(self._state.get(_LIVE, key) or b"", key)[0]
 
     def compact(self, request: CompactionRequest) -> WriteResult:
         """Executes a Compact request: makes all revisions below unreadable. `collect_garbage` deletes their versions."""
