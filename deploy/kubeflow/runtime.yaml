@@ -1,4 +1,5 @@
-# A runtime of Kubeflow Trainer v2, for the cluster of deploy/kubernetes/raftkv.yaml. Set the image and the endpoints, then:
+# A runtime of Kubeflow Trainer v2, for the cluster of deploy/kubernetes/raftkv-tls.yaml.
+# Each TrainJob's namespace needs the Secret raftkv-trainer of docs/training/kubernetes.md. Set the image and the endpoints, then:
 # kubectl apply -f deploy/kubeflow/runtime.yaml
 #
 # All options of torchrun are variables, because the SDK replaces the command. A TrainJob overrides them in spec.trainer.env.
@@ -86,14 +87,20 @@ spec:
                         - {name: PET_MAX_RESTARTS, value: "100"}
                         - {name: PET_RDZV_BACKEND, value: raftkv}
                         - name: PET_RDZV_ENDPOINT # `default` is the namespace of the cluster
-                          value: raftkv-0.raftkv-peers.default:2379,raftkv-1.raftkv-peers.default:2379,raftkv-2.raftkv-peers.default:2379
+                          value: raftkv-0.raftkv-peers.default.svc:2379,raftkv-1.raftkv-peers.default.svc:2379,raftkv-2.raftkv-peers.default.svc:2379
                         - {name: PET_RDZV_ID, value: $(TRAINING_NAMESPACE).$(TRAINING_NAME)}
                         - name: PET_RDZV_CONF
                           value: "node=$(TRAINING_NAME)-$(TRAINING_INDEX),machine=$(TRAINING_MACHINE),\
                             scheduler_job=$(TRAINING_UID),scheduler_attempt=$(TRAINING_ATTEMPT),shrink_to=$(TRAINING_MIN_NODES),\
                             requeue_exit_code=75,fatal_exit_codes=78,shutdown_timeout=300,$(TRAINING_RDZV_CONF)"
+                        - {name: RAFTKV_CACERT, value: /etc/raftkv/ca.crt}
+                        - {name: RAFTKV_CERT, value: /etc/raftkv/tls.crt}
+                        - {name: RAFTKV_KEY, value: /etc/raftkv/tls.key}
                       volumeMounts:
                         - {name: shared-memory, mountPath: /dev/shm}
+                        - {name: certificate, mountPath: /etc/raftkv, readOnly: true}
                   volumes:
                     - name: shared-memory # NCCL and DataLoader need more than a container's 64 MiB
                       emptyDir: {medium: Memory}
+                    - name: certificate # logs in as the user trainer
+                      secret: {secretName: raftkv-trainer}

@@ -1,4 +1,5 @@
-# A training job on the cluster of raftkv.yaml. Set the image, the program, the claim and the sizes, then:
+# A training job on the cluster of raftkv-tls.yaml, with the Secret raftkv-trainer of docs/training/kubernetes.md.
+# Set the image, the program, the claim and the sizes, then:
 # kubectl apply -f deploy/kubernetes/training.yaml
 ---
 apiVersion: batch/v1
@@ -46,6 +47,9 @@ spec:
             - name: MACHINE
               valueFrom:
                 fieldRef: {fieldPath: spec.nodeName}
+            - {name: RAFTKV_CACERT, value: /etc/raftkv/ca.crt}
+            - {name: RAFTKV_CERT, value: /etc/raftkv/tls.crt}
+            - {name: RAFTKV_KEY, value: /etc/raftkv/tls.key}
           # Without a shell, so that SIGTERM reaches torchrun.
           command:
             - torchrun
@@ -54,7 +58,7 @@ spec:
             - --max-restarts=100
             - --local-addr=$(ADDRESS)
             - --rdzv-backend=raftkv
-            - --rdzv-endpoint=raftkv-0.raftkv-peers:2379,raftkv-1.raftkv-peers:2379,raftkv-2.raftkv-peers:2379
+            - --rdzv-endpoint=raftkv-0.raftkv-peers.default.svc:2379,raftkv-1.raftkv-peers.default.svc:2379,raftkv-2.raftkv-peers.default.svc:2379
             - --rdzv-id=$(RUN)
             - --rdzv-conf=node=$(RUN)-$(INDEX),machine=$(MACHINE),scheduler_job=$(JOB_UID),requeue_exit_code=75,shutdown_timeout=300,max_node_failures=2,cool_down=10m,join_timeout=15m
             - train.py
@@ -64,8 +68,11 @@ spec:
           volumeMounts:
             - {name: checkpoints, mountPath: /checkpoints}
             - {name: shared-memory, mountPath: /dev/shm}
+            - {name: certificate, mountPath: /etc/raftkv, readOnly: true}
       volumes:
         - name: checkpoints
           persistentVolumeClaim: {claimName: checkpoints} # ReadWriteMany
         - name: shared-memory # NCCL and DataLoader need more than a container's 64 MiB
           emptyDir: {medium: Memory}
+        - name: certificate # logs in as the user trainer
+          secret: {secretName: raftkv-trainer}

@@ -64,7 +64,7 @@ def test_the_stateful_set_and_its_services_match() -> None:
     assert budget["maxUnavailable"] == 1
 
 
-def test_every_pod_starts_as_a_member() -> None:
+def test_every_pod_starts_as_a_member_with_tls_and_a_login() -> None:
     stateful = find("StatefulSet", "raftkv")["spec"]
     (container,) = stateful["template"]["spec"]["containers"]
     for ordinal in range(stateful["replicas"]):
@@ -72,6 +72,8 @@ def test_every_pod_starts_as_a_member() -> None:
         config = settings_of(arguments)
         assert (program, serve, config.name) == ("raftkv", "serve", f"raftkv-{ordinal}")
         assert len(config.members) == stateful["replicas"]
+        assert {url.scheme for url in (*config.client_urls, *config.peer_urls)} == {"https"}
+        assert config.root_password_file
         assert str(config.data_dir).startswith(container["volumeMounts"][0]["mountPath"])
     assert stateful["template"]["spec"]["enableServiceLinks"] is False
 
@@ -81,7 +83,8 @@ def test_probes_request_existing_pages() -> None:
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
     probes = {name: container[name]["httpGet"] for name in ("startupProbe", "livenessProbe", "readinessProbe")}
     assert [probe["path"] for probe in probes.values()] == ["/livez", "/livez", "/readyz"]
-    assert {ports[probe["port"]] for probe in probes.values()} == {2379}
+    (port,) = {ports[probe["port"]] for probe in probes.values()}
+    assert f"--listen-metrics-urls=http://0.0.0.0:{port}" in container["command"]
 
 
 def test_the_chart_has_the_version_of_raftkv() -> None:

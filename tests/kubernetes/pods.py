@@ -1,9 +1,12 @@
 """Runs the containers of a rendered chart without a kubelet, inside the private network, mount and process namespaces of its test.
 
-Each member has a network namespace of its own, and its names are in /etc/hosts. Volumes are folders: python -m tests.kubernetes.pods FOLDER
+Each member has a network namespace of its own, and its names are in /etc/hosts. Volumes and Secrets are folders:
+
+    python -m tests.kubernetes.pods FOLDER SCENARIO
 """
 
 import json
+import shlex
 import shutil
 import subprocess
 import sys
@@ -15,12 +18,20 @@ from pathlib import Path
 
 import yaml
 
-PASSWORD = "two words: $ecret"
 NETWORK = "10.0.0"
 
 
 def run(command):
     subprocess.run(command.split(), check=True)
+
+
+def containers(pod, kind="containers"):
+    """The containers of a pod's spec, in whose mounts the name of a Secret replaces that of its volume."""
+    secrets = {each["name"]: each["secret"]["secretName"] for each in pod.get("volumes", ()) if "secret" in each}
+    for container in pod.get(kind, ()):
+        for mount in container["volumeMounts"]:
+            mount["name"] = secrets.get(mount["name"], mount["name"])
+    return pod.get(kind, [])
 
 
 class Pods:
@@ -29,9 +40,11 @@ class Pods:
         objects = {each["kind"]: each for each in yaml.safe_load_all((folder / f"{name}.yaml").read_text()) if each}
         self.name = objects["StatefulSet"]["metadata"]["name"]
         self.members = {f"{self.name}-{n}": f"{NETWORK}.{n + 2}" for n in range(objects["StatefulSet"]["spec"]["replicas"])}
-        (self.member,) = objects["StatefulSet"]["spec"]["template"]["spec"]["containers"]
-        (self.backup,) = objects["CronJob"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
-        self.init = objects["StatefulSet"]["spec"]["template"]["spec"].get("initContainers", [])
+        template = objects["StatefulSet"]["spec"]["template"]
+        self.metrics_port = template["metadata"]["annotations"]["prometheus.io/port"]
+        (self.member,) = containers(template["spec"])
+        (self.backup,) = containers(objects["CronJob"]["spec"]["jobTemplate"]["spec"]["template"]["spec"])
+        self.init = containers(template["spec"], "initContainers")
 
     def connect(self):
         run("mount -t tmpfs tmpfs /run")
@@ -55,10 +68,14 @@ class Pods:
                 text = text.replace(mount["mountPath"], str(volume))
             return text.replace("$(POD)", pod)
 
-        given = {"POD": pod, "RAFTKV_INSTANCE_ID": uuid.uuid4().hex, "RAFTKV_PASSWORD": PASSWORD}
-        variables = {
-            each["name"]: local(each["value"]) if "value" in each else given[each["name"]] for each in container["env"]
-        }
+        def value(variable):
+            if "value" in variable:
+                return local(variable["value"])
+            if secret := variable["valueFrom"].get("secretKeyRef"):
+                return (self.folder / secret["name"] / secret["key"]).read_text()
+            return pod if variable["valueFrom"]["fieldRef"]["fieldPath"] == "metadata.name" else uuid.uuid4().hex
+
+        variables = {each["name"]: value(each) for each in container["env"]}
         network = ["ip", "netns", "exec", pod] if pod in self.members else []
         path = f"{Path(sys.executable).parent}:/usr/bin:/usr/sbin:/bin:/sbin"
         return subprocess.Popen(
@@ -105,7 +122,7 @@ def responds(url):
     return False
 
 
-def main(folder):
+def faults(folder):
     pods = Pods(folder)
     pods.connect()
     first, second, last = pods.members
@@ -135,10 +152,33 @@ def main(folder):
         pods.wipe(pod, process)
     for _ in range(2):
         assert restored.start(*restored.init, first).wait() == 0
-    running = restored.create(first) | pods.create(second, last)
-    assert len(pods.member_ids()) == 3
-    sys.stdout.write(pods.raftkv("get", "greeting"))
+    grown = Pods(folder, "grown")
+    running = restored.create(first) | grown.create(second, last)
+    assert len(grown.member_ids()) == 3
+    sys.stdout.write(grown.raftkv("get", "greeting"))
+    sys.stdout.write(grown.raftkv("auth", "status"))
+
+
+def manual(folder):
+    """Runs the lines of the file `exec` in the first member's pod, then a client in each pod of trainers.yaml, a scrape and a backup."""
+    pods = Pods(folder)
+    pods.connect()
+    pods.create(*pods.members)
+    first = next(iter(pods.members))
+    for line in (folder / "exec").read_text().splitlines():
+        assert pods.start(pods.member, first, command=shlex.split(line)).wait() == 0, line
+
+    for trainer in yaml.safe_load_all((folder / "trainers.yaml").read_text()):
+        (container,) = containers(trainer["pod"])
+        for endpoint in trainer["endpoints"].split(","):
+            command = ["raftkv", f"--endpoints={endpoint}", "put", "/raftkv/store/key", "value"]
+            assert pods.start(container, "trainer", command=command).wait() == 0, endpoint
+        assert pods.start(container, "trainer", command=[*command[:-2], "/other", "value"]).wait() == 1
+
+    for address in pods.members.values():
+        assert responds(f"http://{address}:{pods.metrics_port}/metrics")
+    assert pods.start(pods.backup, "backups").wait() == 0
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    {"faults": faults, "manual": manual}[sys.argv[2]](Path(sys.argv[1]))

@@ -11,6 +11,7 @@ from raftkv.preloaded.server import PreloadedServer
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.harness.raftkv import RaftkvCluster
 from tests.torch.adoption import Nodes
+from tests.torch.kubernetes import TrainersCluster
 from tests.torch.launches import AT_IMPORT, MODULES, STANDING, Launches
 
 
@@ -24,6 +25,13 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerCluster]
 @pytest.fixture
 def endpoints(cluster: ServerCluster) -> str:
     return ",".join(cluster.endpoints)
+
+
+@pytest.fixture(scope="session")
+def trainers_cluster(tmp_path_factory):
+    with TrainersCluster(tmp_path_factory.mktemp("trainers")) as cluster:
+        cluster.add_trainer()
+        yield cluster
 
 
 @pytest.fixture(scope="module")

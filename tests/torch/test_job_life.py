@@ -114,16 +114,21 @@ def test_rank_0_listens_where_it_reaches_the_cluster_if_its_name_is_a_loopback_a
         agent.shutdown()
 
 
-def test_command_of_the_kubernetes_job_saves_on_sigterm_and_exits_with_the_ignored_code(endpoints, job, tmp_path):
+def test_command_of_the_kubernetes_job_saves_on_sigterm_and_exits_with_the_ignored_code(trainers_cluster, tmp_path):
     spec = yaml.safe_load((EXAMPLES.parent / "deploy" / "kubernetes" / "training.yaml").read_text())["spec"]
     (container,) = spec["template"]["spec"]["containers"]
     options = " ".join(container["command"][1:-2])
-    values = {"RUN": job.job, "JOB_UID": "5f1c", "INDEX": "0", "ADDRESS": "127.0.0.1", "MACHINE": "gpu-7"}
-    for variable in container["env"]:
-        options = options.replace(f"$({variable['name']})", values[variable["name"]])
-    here = ["--nnodes=1", "--nproc-per-node=1", f"--rdzv-endpoint={endpoints}", PROGRAM]
-    pod = Agent("pod", [*options.split(), *here], folder=tmp_path, environment={})
-    with agents(pod):
+    values = {"RUN": "training", "JOB_UID": "5f1c", "INDEX": "0", "ADDRESS": "127.0.0.1", "MACHINE": "gpu-7"}
+    environment = {
+        each["name"]: trainers_cluster.mounted(spec["template"]["spec"], each.get("value") or values[each["name"]])
+        for each in container["env"]
+    }
+    for name, value in environment.items():
+        options = options.replace(f"$({name})", value)
+    here = ["--nnodes=1", "--nproc-per-node=1", f"--rdzv-endpoint={trainers_cluster.endpoints[0]}", PROGRAM]
+    pod = Agent("pod", [*options.split(), *here], folder=tmp_path, environment=environment)
+    with agents(pod), trainers_cluster.root_client() as client:
+        job = client.rendezvous("training")
         runs(job, pod, 1)
         pod.process.terminate()
         assert [pod.wait()] == spec["podFailurePolicy"]["rules"][0]["onExitCodes"]["values"]

@@ -24,10 +24,10 @@ LIKE_THE_SDK = ("bash", "-c", "read -r -d '' TEXT <<END\n$(cat train.py)\nEND\np
 
 
 class TrainJob:
-    def __init__(self, folder, endpoints, *, nodes, env=()):
-        self.folder, self.nodes = folder, nodes
+    def __init__(self, folder, cluster, *, nodes, env=()):
+        self.folder, self.cluster, self.nodes = folder, cluster, nodes
         self.name = folder.name.replace("_", "-")
-        self.env = [*env, {"name": "PET_RDZV_ENDPOINT", "value": endpoints}]
+        self.env = [*env, {"name": "PET_RDZV_ENDPOINT", "value": cluster.endpoints[0]}]
         self.pods = 0
 
     def environment(self, index, uid, attempt):
@@ -44,7 +44,9 @@ class TrainJob:
         values = {}
         for name, each in {each["name"]: each for each in [*CONTAINER["env"], *self.env]}.items():
             text = each["value"] if "value" in each else fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
-            values[name] = re.sub(r"\$\((\w+)\)", lambda found: values[found[1]], text)
+            values[name] = re.sub(
+                r"\$\((\w+)\)", lambda found: values[found[1]], self.cluster.mounted(JOB["template"]["spec"], text)
+            )
         return values | {
             "PET_NNODES": str(self.nodes),
             "PET_NPROC_PER_NODE": "1",
@@ -66,12 +68,12 @@ class TrainJob:
             return pod.wait(), len(pod.said("has run!"))
 
 
-def test_terminated_pod_of_the_sdk_saves_and_the_other_goes_on_alone(endpoints, tmp_path):
+def test_terminated_pod_of_the_sdk_saves_and_the_other_goes_on_alone(trainers_cluster, tmp_path):
     write_stoppable_program(tmp_path)
     (minimum,) = TRAIN_JOB["spec"]["trainer"]["env"]
-    train_job = TrainJob(tmp_path, endpoints, nodes=2, env=[minimum | {"value": "1"}])
+    train_job = TrainJob(tmp_path, trainers_cluster, nodes=2, env=[minimum | {"value": "1"}])
     pods = [train_job.pod(index, command=LIKE_THE_SDK) for index in range(2)]
-    with agents(*pods), BlockingClient(endpoints, timeout=20) as client:
+    with agents(*pods), trainers_cluster.root_client() as client:
         job = client.rendezvous(f"team.{train_job.name}")
         wait_until(lambda: job.status().stoppable and job.status().world_size == 2, pods[0])
         pods[1].process.terminate()
@@ -82,9 +84,9 @@ def test_terminated_pod_of_the_sdk_saves_and_the_other_goes_on_alone(endpoints, 
 
 
 @pytest.mark.exhaustive
-def test_only_a_new_train_job_or_a_restart_of_the_job_set_trains_again(endpoints, tmp_path):
+def test_only_a_new_train_job_or_a_restart_of_the_job_set_trains_again(trainers_cluster, tmp_path):
     (tmp_path / "train.py").write_text("import os\nprint('has run!')\nos.stat('data')")
-    train_job = TrainJob(tmp_path, endpoints, nodes=1, env=[{"name": "PET_MAX_RESTARTS", "value": "0"}])
+    train_job = TrainJob(tmp_path, trainers_cluster, nodes=1, env=[{"name": "PET_MAX_RESTARTS", "value": "0"}])
     assert train_job.run() == (1, 1)
     (tmp_path / "data").touch()
     assert train_job.run() == (1, 0)
@@ -94,10 +96,10 @@ def test_only_a_new_train_job_or_a_restart_of_the_job_set_trains_again(endpoints
 
 
 @pytest.mark.exhaustive
-def test_fatal_exit_code_is_that_which_fails_the_job_set(endpoints, tmp_path):
+def test_fatal_exit_code_is_that_which_fails_the_job_set(trainers_cluster, tmp_path):
     (code,) = CODES["FailJob"]
     (tmp_path / "train.py").write_text(f"print('has run!')\nraise SystemExit({code})")
-    assert TrainJob(tmp_path, endpoints, nodes=1).run() == (code, 1)
+    assert TrainJob(tmp_path, trainers_cluster, nodes=1).run() == (code, 1)
 
 
 @pytest.mark.exhaustive

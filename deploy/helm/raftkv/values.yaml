@@ -16,6 +16,8 @@ extraArgs: []
 storage:
   size: 10Gi
   className: ""
+  # Labels of the members' claims. Kubernetes refuses to change them after the first install.
+  labels: {}
 
 resources:
   requests: {cpu: "1", memory: 1Gi}
@@ -29,6 +31,9 @@ tolerations: []
 # The user and group of the pods. Set both to "" on OpenShift, which assigns its own.
 runAsUser: 10001
 fsGroup: 10001
+
+# Without both TLS and a login, the chart refuses to install or upgrade, unless this is true.
+insecure: false
 
 tls:
   # A Secret with ca.crt, tls.crt and tls.key turns on TLS for clients and members; clients then need a certificate, too.
@@ -52,6 +57,9 @@ restore:
   snapshot: ""
   # The claim with that file, if it is not NAME-backups.
   claimName: ""
+
+# The chart refuses an upgrade while a pod is not ready. The error names the revision to set here, so it overrides only that one upgrade.
+forceRevision: 0
 
 disruptionBudget:
   enabled: true

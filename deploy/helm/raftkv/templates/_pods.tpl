@@ -58,12 +58,16 @@ securityContext:
     secretKeyRef: {name: {{ quote .Values.auth.rootPasswordSecretName }}, key: password}
 {{- end }}
 
-{{- define "raftkv.clientVariables" -}}
-- {name: RAFTKV_ENDPOINTS, value: "{{ if .Values.tls.secretName }}https://{{ end }}{{ .Release.Name }}:2379"}
-{{- if .Values.tls.secretName }}
+{{- define "raftkv.tlsVariables" -}}
 - {name: RAFTKV_CACERT, value: /etc/raftkv/ca.crt}
 - {name: RAFTKV_CERT, value: /etc/raftkv/tls.crt}
 - {name: RAFTKV_KEY, value: /etc/raftkv/tls.key}
+{{- end }}
+
+{{- define "raftkv.clientVariables" -}}
+- {name: RAFTKV_ENDPOINTS, value: "{{ if .Values.tls.secretName }}https://{{ end }}{{ .Release.Name }}:2379"}
+{{- if .Values.tls.secretName }}
+{{ include "raftkv.tlsVariables" . }}
 {{- end }}
 {{- if .Values.auth.rootPasswordSecretName }}
 {{ include "raftkv.rootUser" . }}

@@ -4,6 +4,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ .Release.Name }}-bind-{{ toJson .Values | print .Chart.Version | sha256sum | trunc 8 }} # a Job cannot be changed
+  namespace: {{ .Release.Namespace | quote }}
 spec:
   backoffLimit: 2
   template:

@@ -13,6 +13,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ .Release.Name }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{ include "raftkv.labels" . }}
 spec:
   serviceName: {{ .Release.Name }}-peers
@@ -54,6 +55,11 @@ spec:
             - name: RAFTKV_INSTANCE_ID
               valueFrom:
                 fieldRef: {fieldPath: metadata.uid}
+            {{- if $tls }}
+            # For `kubectl exec POD -- raftkv ...`.
+            - {name: RAFTKV_ENDPOINTS, value: "https://$(POD).{{ $domain }}:2379"}
+            {{- include "raftkv.tlsVariables" . | nindent 12 }}
+            {{- end }}
             {{- if $auth }}
             # A pod with an empty volume needs this user to replace its old member.
             {{- include "raftkv.rootUser" . | nindent 12 }}
@@ -136,6 +142,9 @@ spec:
   volumeClaimTemplates:
     - metadata:
         name: data
+        {{- with .Values.storage.labels }}
+        labels: {{ toJson . }}
+        {{- end }}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}

@@ -1,10 +1,8 @@
-{{- if gt (len .Release.Name) 45 }}
-{{- fail "the name of the release may have at most 45 characters, because the names of its pods and jobs begin with it" }}
-{{- end -}}
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{ include "raftkv.labels" . }}
 spec:
   # For clients: routes only to members that can serve linearizable reads.
@@ -16,6 +14,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}-peers
+  namespace: {{ .Release.Namespace | quote }}
   labels: {app.kubernetes.io/name: {{ .Release.Name }}, app.kubernetes.io/component: peers}
 spec:
   # Also resolves members that are not ready, because otherwise they could not form a quorum.
