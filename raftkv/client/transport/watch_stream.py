@@ -204,7 +204,9 @@ class WatchGrpcStream:
         compacted = response.compact_revision
         error = WatchCompactedError(compacted) if compacted else error_of_reason(response.cancel_reason)
         bookmark = subscription.bookmark
-        if compacted and bookmark is not None and bookmark.cluster_id != response.header.cluster_id:  # a restore compacts
+        if (
+            compacted and bookmark is not None and response.header.cluster_id not in {0, bookmark.cluster_id}
+        ):  # a restore compacts
             error = HistoryReplacedError(bookmark.difference(response.header))
         if self._renew_token(error):  # the next stream authenticates again
             self._stream.abandon()
