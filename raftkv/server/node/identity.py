@@ -46,7 +46,7 @@ async def load_or_create_identity(engine: Engine, config: ServerConfig) -> Ident
         if config.force_new_cluster:
             await force_once(engine, config, found)
         else:
-            allow_forcing_again(engine)
+            allow_forcing_again(engine, config.directory)
             _check_restored_alone(engine, config, found)
         return found
     if config.force_new_cluster:

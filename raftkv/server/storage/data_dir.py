@@ -39,15 +39,20 @@ def create_data_dir(path: Path) -> None:
         if not path.parent.is_dir():
             create_data_dir(path.parent)
         path.mkdir(mode=0o700)
-        parent = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(parent)
-        finally:
-            os.close(parent)
+        sync_directory(path.parent)
     except PermissionError as error:
         raise StorageError(f"data directory {path}: {_access_denied(path)}") from error
     except OSError as error:
         raise StorageError(f"cannot create data directory {path}: {error.strerror}") from error
+
+
+def sync_directory(path: Path) -> None:
+    """Makes the names of its files survive a power failure. Raises OSError."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def hide_new_files() -> None:

@@ -1,5 +1,6 @@
 """An operator's slip at a start empties, splits or opens no cluster."""
 
+import re
 import signal
 import socket
 import sys
@@ -135,6 +136,9 @@ def test_a_forgotten_force_new_cluster_harms_no_running_cluster(cluster):
     assert first.process.wait_for_end(EXIT_S) == 2
     assert "still runs" in first.process.log_tail()
     cluster.wait_ready(others)
+    start(cluster, first)  # this ends the refusal
+    cluster.wait_ready()
+    first.process.terminate()
     lose(*others)
     start(cluster, first, FORCE)
     cluster.wait_ready([first])
@@ -156,6 +160,42 @@ def test_a_forgotten_force_new_cluster_harms_no_running_cluster(cluster):
         wait_for_line(cluster, [first], "serving")
     cluster.wait_ready([first])
     assert keys(first) == [b"before"]
+
+
+def test_a_supervisor_that_retries_a_refused_force_new_cluster_splits_no_cluster(cluster):
+    stale, *others = cluster.nodes
+    cluster.start()
+    stale.process.terminate()
+    cluster.wait_ready(others)
+    put(others[0], "missed")
+    start(cluster, stale, FORCE)
+    assert stale.process.wait_for_end(EXIT_S) == 2
+    for node in others:
+        node.kill()
+    for _ in range(2):
+        stale.start()
+        assert stale.process.wait_for_end(EXIT_S) == 2
+    for node in cluster.nodes:
+        start(cluster, node)
+    cluster.wait_ready()
+    assert stale.caller.ask(rpc.RangeRequest(key=b"missed")).count == 1
+
+
+def test_the_advice_of_a_refused_force_new_cluster_recovers_a_lost_quorum(cluster):
+    chosen, survivor, lost = cluster.nodes
+    cluster.start()
+    put(chosen, "key")
+    chosen.process.terminate()
+    lose(lost)
+    start(cluster, chosen, FORCE)
+    assert chosen.process.wait_for_end(EXIT_S) == 2
+    refusal = chosen.process.log_tail(1)
+    assert survivor.peer_url in refusal
+    survivor.process.terminate()
+    Path(re.search(r"stop all other members, then delete (\S+), and repeat", refusal)[1]).unlink()
+    chosen.start()
+    cluster.wait_ready([chosen])
+    assert keys(chosen) == [b"key"]
 
 
 def test_data_of_etcd_in_its_default_directory_is_not_overlooked(cluster, tmp_path, monkeypatch):
