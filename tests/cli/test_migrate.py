@@ -149,6 +149,33 @@ def test_data_that_needed_a_certificate_is_copied_only_to_a_cluster_that_needs_o
         assert "Cut over: 1 keys" in raftkv([], *migrate(source, target, *options), *(f"--{each}" for each in files))
 
 
+def test_roles_that_bound_certificates_are_copied_only_to_a_cluster_that_enforces_them(tmp_path):
+    authority = Authority(tmp_path / "pki")
+
+    def files(name: str, prefix: str = "") -> list[str]:
+        pair = authority.issue(name, hosts=())
+        return [f"--{prefix}cacert={authority.cert}", f"--{prefix}cert={pair.cert}", f"--{prefix}key={pair.key}"]
+
+    with SecureCluster(tmp_path / "old", authority) as source, SecureCluster(tmp_path / "new", authority) as target:
+        old, new = source.nodes[0], target.nodes[0]
+        put(old, b"public")
+        put(old, b"secret")
+        for role in ("root", "app"):
+            old.caller.ask(rpc.AuthRoleAddRequest(name=role))
+            old.caller.ask(rpc.AuthUserAddRequest(name=role, options=auth.UserAddOptions(no_password=True)))
+            old.caller.ask(rpc.AuthUserGrantRoleRequest(user=role, role=role))
+        old.caller.ask(rpc.AuthRoleGrantPermissionRequest(name="app", perm=auth.Permission(key=b"public")))
+        old.caller.ask(rpc.AuthEnableRequest())
+        operator = {f"RAFTKV_{name[2:].upper()}": file for name, file in (each.split("=") for each in files("operator"))}
+        command = migrate(source, target, "--cut-over", *files("root", "from-"))
+        refusal = raftkv([], *command, env=operator, code=1)
+        assert (everything(new), list(new.caller.ask(rpc.AuthUserListRequest()).users)) == ([], [])
+        follow_advice(target.nodes, refusal, text=b"new\nnew\n", env=operator)
+        assert "Cut over: 2 keys" in raftkv([], "--user", "root:new", *command, env=operator)
+        assert raftkv(target.nodes, *files("app"), "get", "public") == "public\nv\n"
+        assert "permission denied" in raftkv(target.nodes, *files("app"), "get", "secret", code=1)
+
+
 def test_keys_whose_lease_expires_during_an_interruption_are_copied_again_in_their_order(start_cluster):
     source, target = start_cluster(RaftkvCluster), start_cluster(RaftkvCluster)
     old, new = source.nodes[0], target.nodes[0]

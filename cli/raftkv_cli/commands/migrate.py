@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftkv.errors import CompactedError, ConfigError, NotAllowedError, RaftKVError
+from raftkv.errors import AuthFailedError, AuthNotEnabledError, CompactedError, ConfigError, NotAllowedError, RaftKVError
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
 from raftkv_cli.formats.terminal import echo
@@ -24,6 +24,9 @@ if TYPE_CHECKING:
     from raftkv.client import Client
     from raftkv.pb import rpc
     from raftkv_cli.migration.run import MigrationResult
+
+_READERS = _USERS, _CERTIFIED, _ANYONE = "users with a role", "clients with a certificate", "anyone"
+"""Of a cluster, from the fewest to the most."""
 
 
 @click.command(
@@ -49,7 +52,9 @@ if TYPE_CHECKING:
     help="File with NAME:PASSWORD lines, because etcd does not return the passwords of its users.",
 )
 @click.option("--cut-over", is_flag=True, help="Cut over as soon as everything is copied, instead of at Ctrl-C.")
-@click.option("--allow-anonymous", is_flag=True, help="Copy data that needs a login to a cluster that anyone can read.")
+@click.option(
+    "--allow-anonymous", is_flag=True, help="Copy data that needs a login or a certificate to a cluster that does not."
+)
 @with_cli_context
 def migrate(
     cli: CliContext, /, *, users: bool, passwords: Path | None, cut_over: bool, allow_anonymous: bool, **old: str
@@ -59,7 +64,8 @@ def migrate(
     Copies keys, leases, users and roles, then every change in the order of revisions. The new cluster must be empty. When the command
     reports that it follows the old cluster, stop all writers, then press Ctrl-C. It waits for the last change,
     compares both clusters, and reports that the new one can be used. After SIGTERM or any other interruption, run it again: it
-    continues. If the old cluster needs a login or a client certificate, the new one must need one too.
+    continues. If the old cluster has authentication on, the new one must too. If it needs only a client certificate, the new one must
+    need a certificate or a login.
     """
     if passwords and not users:
         echo("Warning: --passwords has no effect with --no-users", err=True)
@@ -75,29 +81,37 @@ def migrate(
 
 
 async def _check_protection(new: CliContext, old: CliContext) -> None:
-    """Raises click.ClickException if only the new cluster serves a client without credentials."""
+    """Raises click.ClickException if the new cluster has more readers than the old one."""
     with _about_old_cluster():
-        if await _is_open(old):
-            return
-    if await _is_open(new):
+        before = await _readers(old)
+    if before != _ANYONE and _READERS.index(after := await _readers(new)) > _READERS.index(before):
         raise click.ClickException(
-            "the old cluster needs a login or a client certificate, but anyone can read the new one. Nothing was changed. Run "
-            "`raftkv user add root && raftkv auth enable` at the new cluster, and repeat this command with --user root. "
-            "Or pass --allow-anonymous"
+            f"the old cluster serves only {before}, but the new one has authentication off, and serves all keys to {after}. "
+            "Nothing was changed. Run `raftkv user add root && raftkv auth enable` at the new cluster, and repeat this command "
+            "with --user root. Or pass --allow-anonymous"
         )
 
 
-async def _is_open(cluster: CliContext) -> bool:
-    """Raises RaftKVError if the cluster refuses the given credentials too, or is down."""
+async def _readers(cluster: CliContext) -> str:
+    """Returns one of _READERS. Raises RaftKVError if the cluster refuses the given credentials, or is down."""
+    from raftkv.client.transport.method import AUTHENTICATE
+    from raftkv.pb import rpc
+
     given = cluster.settings
     async with cluster.client() as client:
         await client.range(b"\0", keys_only=True)
+        try:  # a login without a name, because AuthStatus needs the role root and etcd 3.5
+            await client.call(AUTHENTICATE, rpc.AuthenticateRequest())
+        except AuthFailedError:
+            return _USERS
+        except AuthNotEnabledError:
+            pass
     anonymous = replace(given, user="", password="", cert="", key="", insecure_transport=not given.wants_tls())
     with suppress(RaftKVError):
         async with CliContext(anonymous).client() as client:
             await client.range(b"\0", keys_only=True, serializable=True)
-        return True
-    return False
+        return _ANYONE
+    return _CERTIFIED
 
 
 async def _migrate(
