@@ -1,6 +1,7 @@
 """An operator's slip at a start empties, splits or opens no cluster."""
 
 import re
+import resource
 import signal
 import socket
 import sys
@@ -15,6 +16,8 @@ from raftkv.clock import SystemClock
 from raftkv.embed.process import Process
 from raftkv.pb import rpc
 from raftkv.server.node.lone_member import MARK
+from raftkv.server.node.process import FILES_INTERVAL_S
+from raftkv_chaos.rigs.calls import Failure
 from tests.cli.commands import raftkv
 from tests.harness.raftkv import RaftkvCluster
 from tests.server.node.test_first_start import AUTO, wait_for_line
@@ -216,6 +219,29 @@ def test_data_of_etcd_in_its_default_directory_is_not_overlooked(cluster, tmp_pa
     assert not Path(f"{node.name}.raftkv").exists()
 
 
+def test_a_variable_of_etcd_does_not_move_a_member_from_the_data_of_its_file(cluster, tmp_path):
+    node, other = cluster.nodes[0], tmp_path / "other"
+    (file := tmp_path / "etcd.yml").write_text(f"data-dir: {node.data}\n")
+    flags = [each for each in cluster._command(node) if not each.startswith(("--data-dir=", "--initial-cluster="))]
+
+    def start_with(**variables):
+        node.process = Process(node.name, [*flags, f"--config-file={file}"], log=node.log, environment=variables)
+        node.start()
+
+    start_with(ETCD_DATA_DIR=str(node.data))
+    put(node, "key")
+    node.process.terminate()
+    start_with(ETCD_DATA_DIR=str(other))
+    assert node.process.wait_for_end(EXIT_S) == 2
+    assert f"ETCD_DATA_DIR='{other}' contradicts" in node.process.log_tail()
+    assert not other.exists()
+    for variables, expected in (({}, [b"key"]), ({"RAFTKV_DATA_DIR": str(other)}, [])):
+        start_with(**variables)
+        cluster.wait_ready([node])
+        assert keys(node) == expected
+        node.process.terminate()
+
+
 @pytest.mark.parametrize("prefix", ["", "peer-"])
 def test_certificates_cannot_be_required_of_plain_listeners(tmp_path, prefix):
     error = raftkv([], "serve", f"--{prefix}client-cert-auth", "--listen-client-urls=http://192.0.2.1:1", cwd=tmp_path, code=2)
@@ -240,3 +266,21 @@ def test_an_idle_member_starts_no_threads(raftkv_node):
     while CLOCK.now() < ends_at:
         seen |= {int(each.name) for each in Path(f"/proc/{process.pid}/task").iterdir()}
     assert seen <= first
+
+
+def test_a_member_at_its_limit_of_address_space_serves_or_exits_and_sigterm_ends_it(cluster):
+    node = cluster.nodes[0]
+    start_without(cluster, node, "--initial-cluster")
+    put(node, "before")
+    time.sleep(2 * FILES_INTERVAL_S)  # a new thread could then reuse a stack, start, and hang for lack of other memory
+    size = psutil.Process(node.process.pid).memory_info().vms
+    resource.prlimit(node.process.pid, resource.RLIMIT_AS, (size, size))
+    time.sleep(3 * FILES_INTERVAL_S)
+    deadline = CLOCK.now() + EXIT_S
+    while node.process.running and isinstance(failure := node.caller.call(rpc.PutRequest(key=b"after")), Failure):
+        assert CLOCK.now() < deadline, f"the member neither serves nor exits: {failure}"
+    if node.process.running:
+        node.process.terminate()
+    node.start()
+    cluster.wait_ready([node])
+    assert b"before" in keys(node)
