@@ -107,6 +107,10 @@ def test_a_node_that_lost_its_volume_refuses_to_start_and_is_replaced() -> None:
     assert injected["volume replaced"]
 
 
+def test_a_majority_that_starts_without_its_disks_forms_no_cluster() -> None:
+    assert simulate(12, FrozenMachine(at_s=1.0, for_s=0.5, node=1), duration_s=3.0).injected["empty majority"]
+
+
 def test_the_cluster_stays_available_while_the_disk_of_its_leader_hangs() -> None:
     result = simulate(12, DiskFault(at_s=2.0, for_s=20.0, node=LEADER, damage="hung"), duration_s=14.0, keep=True)
     assert result.counts["elections"] > 1

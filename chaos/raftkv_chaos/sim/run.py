@@ -31,6 +31,7 @@ from raftkv_chaos.sim.checks.convergence import (
     Convergence,
 )
 from raftkv_chaos.sim.checks.divergence import check_divergence_is_noticed
+from raftkv_chaos.sim.checks.empty_majority import check_empty_majority
 from raftkv_chaos.sim.checks.health import Health
 from raftkv_chaos.sim.checks.judge import Verdicts, judge
 from raftkv_chaos.sim.checks.majority_clients import check_majority_clients
@@ -303,6 +304,7 @@ class _Run:
             await check_divergence_is_noticed(self._cluster, self._fork())
         elif self._setup.workload == STORE and self._setup.schedule.faults:
             await check_majority_clients(self._cluster, random.Random(f"raftkv-chaos majority {self._seed}"))
+        await check_empty_majority(self._cluster, random.Random(f"raftkv-chaos empty majority {self._seed}"))
 
     async def _wait_for_programs(self) -> None:
         """Checks that every call of the real client returns in the end."""

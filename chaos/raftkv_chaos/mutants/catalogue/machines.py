@@ -84,6 +84,14 @@ MUTANTS = (
         ),
         ("members",),
     ),
+    _one(
+        "M6c",
+        "without --initial-cluster-state, a majority without data forms a cluster (found in raftkv)",
+        "raftkv.server.node.formation",
+        "_ClusterSurvey.__init__",
+        'config.initial_cluster_state == "new"',
+        'config.initial_cluster_state != "auto"',
+    ),
     _decision(
         "M7",
         "one report of another history, through a stale name, costs a member its data (found in raftkv)",
