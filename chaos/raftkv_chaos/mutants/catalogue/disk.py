@@ -19,8 +19,8 @@ MUTANTS = (
         "the parent of a new directory is not synced",
         "raftkv.server.storage.data_dir",
         "create_data_dir",
-        "os.fsync(parent)",
-        "os.fstat(parent)",
+        "sync_directory(path.parent)",
+        "pass",
         ("tests:tests/server/storage/test_rocks.py",),
     ),
     _one(
