@@ -36,7 +36,7 @@ from raftkv.server.state.machine import StateMachine, no_response
 from raftkv.server.state.member_changes import membership_of
 from raftkv.server.state.mvcc.layout import METADATA_ROW, REVISION_BYTES, StoreMetadata, decode_key
 from raftkv.server.state.mvcc.sliced_work import finish
-from raftkv.server.storage.data_dir import UNFINISHED, create_data_dir
+from raftkv.server.storage.data_dir import UNFINISHED, create_data_dir, sync_directory
 from raftkv.server.storage.engine import Batch, Engine, Table
 from raftkv.server.storage.files import own_files
 from raftkv.server.storage.identity import Identity, save_identity
@@ -202,14 +202,14 @@ def restore_file(
         _give_to_owner(unfinished, directory)
         for path in sorted(unfinished.iterdir()):
             path.rename(directory / path.name)
-        _sync(directory)
+        sync_directory(directory)
     except BaseException:
         _clear(directory)
         if not existed and not _contents(directory):
             directory.rmdir()
         raise
     unfinished.rmdir()
-    _sync(directory)
+    sync_directory(directory)
     return identity
 
 
@@ -309,11 +309,3 @@ def _initialize(engine: Engine, new: RestoredMember, wal: Path | None) -> Identi
     save_identity(batch, identity)
     engine.write(batch, sync=True)
     return identity
-
-
-def _sync(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
