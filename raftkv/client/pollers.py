@@ -81,10 +81,6 @@ class _Polling(Block):
         return not (is_given_up or self.work.declared) and bool(self._pollers.at_work())
 
     @property
-    def encloses_caller(self) -> bool:
-        return self.interrupted
-
-    @property
     def needs_calling_thread(self) -> bool:
         return self.interrupted
 

@@ -5,7 +5,7 @@ import gc
 import sys
 import threading
 from contextvars import ContextVar
-from itertools import compress
+from itertools import compress, takewhile
 from operator import itemgetter
 from traceback import walk_stack
 from types import FrameType
@@ -46,7 +46,9 @@ def in_signal_handler() -> bool:
     """
     frames = list(map(itemgetter(0), walk_stack(sys._getframe(1))))
     counts = list(map(sys.getrefcount, frames))
-    shared = list(compress(frames, map(min(counts).__lt__, counts)))
+    own = len(list(takewhile(lambda frame: frame.f_globals.get("__name__", "").startswith("raftkv."), frames)))
+    first = own + 1  # the function that calls the client has not been interrupted
+    shared = list(compress(frames[first:], map(min(counts).__lt__, counts[first:])))
     referrers = gc.get_referrers(*shared) if shared else []
     return any(type(each) is tuple and list(map(type, each)) == [int, FrameType] for each in referrers)
 

@@ -140,10 +140,12 @@ def test_a_signal_handler_that_ends_the_term_leaves_the_key_to_the_interrupted_j
 
 
 JOBS = """
-import signal, time
+import logging, signal, sys, threading, time
 from contextlib import suppress
 from raftkv.client import BlockingClient
 from raftkv.errors import LostError
+
+logging.disable(logging.WARNING)  # that the key stays for a reader
 
 def in_block(job):
     with client.lock(name, ttl=600) as held:
@@ -220,6 +222,26 @@ def test_work_that_handles_a_signal_and_an_error_still_releases_itself(cluster, 
             {form}(job)
     """
     assert run(job_program(cluster, name, job)) == "True\n"
+
+
+def test_stop_in_the_signal_handler_of_a_reader_waits_for_the_callbacks(cluster, name):
+    job = """
+        started = threading.Event()
+
+        def lead(leadership):
+            started.set()
+            leadership.ended.wait()
+            time.sleep(0.3)
+            print("saved")
+
+        elector = client.elector(name, on_started_leading=lead, on_stopped_leading=lambda: print("stopped"))
+        signal.signal(signal.SIGTERM, lambda *_: (elector.stop(), sys.exit(0)))
+        elector.start()
+        started.wait()
+        if elector.is_leader:
+            signal.raise_signal(signal.SIGTERM)
+    """
+    assert run(job_program(cluster, name, job)) == "saved\nstopped\n"
 
 
 @pytest.mark.parametrize("caller", ["task", "thread"])
