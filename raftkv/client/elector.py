@@ -188,7 +188,8 @@ class Elector:
     async def stop(self, timeout: float | None = None) -> None:
         """Withdraws the candidate. A leader waits for its work, and then lets the next one lead. Idempotent.
 
-        A call in a `working()` block, or in a task or thread that it has started, returns at once; the key stays for the block.
+        In a `working()` block it waits only for the callbacks, and in a task or thread that the block has started it returns at once.
+        The key stays for the block.
         Without a `timeout`, the call waits for readers of `is_leader` only for 10 s, or for a longer `stop_timeout`.
 
         Raises:
@@ -197,8 +198,8 @@ class Elector:
         seconds = arguments.optional_seconds("timeout", timeout)
         campaign = await self._begin_stop()
         work = () if self._leadership is None else self._leadership._work
-        from_inside = any(block.running and block.encloses_caller and not block.main for block in work)
-        if campaign is not None and not from_inside and asyncio.current_task() not in {campaign, self._ending}:
+        from_helper = any(each.running and each.encloses_caller and not (each.main or each.is_caller) for each in work)
+        if campaign is not None and not from_helper and asyncio.current_task() not in {campaign, self._ending}:
             async with within(seconds, lambda: f"the elector of {self.name} has not stopped"):
                 await self._wait_for(campaign, has_timeout=seconds is not None)
 
@@ -207,6 +208,9 @@ class Elector:
         term = self._leadership
         if term is None:
             await asyncio.wait([campaign])
+            return
+        if any(block.running and (block.interrupted or (block.is_caller and not block.main)) for block in term._work):
+            await term._work.stopped(lambda block: block.running and block.main)
             return
         health = self._candidacy._health
         limits = (POLLERS_WAIT_S, term._stop_timeout_s, health.stop_timeout_s if health else 0.0)

@@ -224,8 +224,9 @@ def test_work_that_handles_a_signal_and_an_error_still_releases_itself(cluster, 
     assert run(job_program(cluster, name, job)) == "True\n"
 
 
-def test_stop_in_the_signal_handler_of_a_reader_waits_for_the_callbacks(cluster, name):
-    job = """
+@pytest.mark.parametrize("work", ["if elector.is_leader", "with elector.working()"])
+def test_stop_in_a_signal_handler_waits_for_the_callbacks(cluster, name, work):
+    job = f"""
         started = threading.Event()
 
         def lead(leadership):
@@ -238,7 +239,7 @@ def test_stop_in_the_signal_handler_of_a_reader_waits_for_the_callbacks(cluster,
         signal.signal(signal.SIGTERM, lambda *_: (elector.stop(), sys.exit(0)))
         elector.start()
         started.wait()
-        if elector.is_leader:
+        {work}:
             signal.raise_signal(signal.SIGTERM)
     """
     assert run(job_program(cluster, name, job)) == "saved\nstopped\n"
