@@ -18,7 +18,7 @@ spec:
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: raftkv-backup
+  name: raftkv-backup-tls
   namespace: "default"
 spec:
   schedule: "17 * * * *"

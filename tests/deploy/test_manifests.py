@@ -94,7 +94,7 @@ def test_the_chart_has_the_version_of_raftkv() -> None:
 
 def test_backups_use_the_local_image_as_members_do() -> None:
     (member,) = find("StatefulSet", "raftkv")["spec"]["template"]["spec"]["containers"]
-    (backup,) = find("CronJob", "raftkv-backup")["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
+    (backup,) = find("CronJob", "raftkv-backup-tls")["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
     assert (backup["image"], backup["imagePullPolicy"]) == (member["image"], "IfNotPresent")
 
 

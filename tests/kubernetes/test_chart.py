@@ -113,7 +113,7 @@ def test_the_service_monitor_selects_one_service_and_a_port_of_it(values):
     wanted = monitor["spec"]["selector"]["matchLabels"].items()
     (service,) = (each for each in others if wanted <= each["metadata"].get("labels", {}).items())
     assert monitor["spec"]["endpoints"][0]["port"] in {port["name"] for port in service["spec"]["ports"]}
-    assert monitor["spec"]["endpoints"][0]["port"] == ("metrics" if values else "client")
+    assert monitor["spec"]["endpoints"][0]["port"] == "metrics"
 
 
 @pytest.mark.exhaustive

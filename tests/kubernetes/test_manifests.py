@@ -57,7 +57,7 @@ def test_the_manual_leads_to_a_cluster_that_admits_the_trainers_only_to_their_ke
         for key, content in secret["data"].items():
             (folder / key).write_bytes(base64.b64decode(content))
     (tmp_path / "rendered.yaml").write_text(
-        yaml.safe_dump_all(plane.get("statefulset/raftkv", "cronjob/raftkv-backup")["items"])
+        yaml.safe_dump_all(plane.get("statefulset/raftkv", "cronjob/raftkv-backup-tls")["items"])
     )
     (tmp_path / "exec").write_text("\n".join(line.removeprefix(EXEC) for line in commands if line.startswith(EXEC)))
     (tmp_path / "trainers.yaml").write_text(yaml.safe_dump_all(trainers()))

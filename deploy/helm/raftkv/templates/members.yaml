@@ -3,7 +3,6 @@
 {{- $restore := (.Values.restore).snapshot }}
 {{- $scheme := include "raftkv.scheme" . }}
 {{- $domain := include "raftkv.domain" . }}
-{{- $health := include "raftkv.healthPort" . }}
 {{- $members := list }}
 {{- range until (int .Values.replicas) }}
 {{- $pod := printf "%s-%d" $.Release.Name . }}
@@ -27,7 +26,7 @@ spec:
       labels: {{ include "raftkv.labels" . }}
       annotations:
         prometheus.io/scrape: "true"
-        prometheus.io/port: "{{ if or $tls $auth }}2381{{ else }}2379{{ end }}"
+        prometheus.io/port: "2381"
     spec:
       {{- include "raftkv.pod" . | nindent 6 }}
       # A stop transfers leadership and completes open calls within 5 s, so no preStop hook is needed.
@@ -81,9 +80,7 @@ spec:
             {{- if $auth }}
             - --root-password-file=/etc/root/password
             {{- end }}
-            {{- if or $tls $auth }}
             - --listen-metrics-urls=http://0.0.0.0:2381
-            {{- end }}
             {{- if $tls }}
             - --cert-file=/etc/raftkv/tls.crt
             - --key-file=/etc/raftkv/tls.key
@@ -99,20 +96,18 @@ spec:
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
-            {{- if or $tls $auth }}
             - {name: metrics, containerPort: 2381}
-            {{- end }}
           startupProbe:
-            httpGet: {path: /livez, port: {{ $health }}}
+            httpGet: {path: /livez, port: metrics}
             periodSeconds: 2
             failureThreshold: 150
           livenessProbe:
-            httpGet: {path: /livez, port: {{ $health }}}
+            httpGet: {path: /livez, port: metrics}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /readyz, port: {{ $health }}}
+            httpGet: {path: /readyz, port: metrics}
             periodSeconds: 5
             timeoutSeconds: 3
           resources:

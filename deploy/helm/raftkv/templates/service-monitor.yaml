@@ -9,7 +9,7 @@ spec:
   selector:
     matchLabels: {app.kubernetes.io/name: {{ .Release.Name }}, app.kubernetes.io/component: peers}
   endpoints:
-    - port: {{ include "raftkv.healthPort" . }}
+    - port: metrics
       interval: {{ .Values.serviceMonitor.interval }}
       relabelings:
         # The alerts and dashboards select jobs whose name contains "etcd".

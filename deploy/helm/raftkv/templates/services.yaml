@@ -24,6 +24,4 @@ spec:
   ports:
     - {name: client, port: 2379, targetPort: client}
     - {name: peer, port: 2380, targetPort: peer}
-    {{- if or .Values.tls.secretName .Values.auth.rootPasswordSecretName }}
     - {name: metrics, port: 2381, targetPort: metrics}
-    {{- end }}
