@@ -189,8 +189,8 @@ class Member:
                 raise ConfigError(f"{self.name} cannot serve: {refusal}")
             if timeout is not None and CLOCK.now() - began > timeout:
                 raise DeadlineExceededError(
-                    f"member {self.name} is not ready after {timeout:g} s: a majority of {', '.join(self.endpoints)} must run. "
-                    f"Its log is {self.log}"
+                    f"member {self.name} is not ready after {timeout:g} s: a majority of {', '.join(self.endpoints)} must run, "
+                    f"and at the first start all of them, unless form_with_majority is set. Its log is {self.log}"
                 )
             self._stopping.wait(POLL_S)
         raise self.failure

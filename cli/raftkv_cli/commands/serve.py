@@ -68,10 +68,13 @@ class SettingOption(click.Option):
         if CONFIG_FILE not in ctx.meta or ctx.get_parameter_source(name) is not ParameterSource.ENVIRONMENT:
             return
         in_file = (ctx.default_map or {}).get(name)
-        if in_file is None and name not in {"name", "data_dir"}:  # their defaults decide where etcd has its data
+        if in_file is None and not name.startswith(
+            ("name", "data_dir", "listen_")
+        ):  # their defaults locate and protect etcd's data
             return
         variable = next(each for each in self.envvar or () if os.environ.get(each))
-        if variable.startswith(ETCD) and self.type_cast_value(ctx, in_file or self.default) != ctx.params[name]:
+        values = (self.type_cast_value(ctx, in_file or self.default), ctx.params[name])
+        if variable.startswith(ETCD) and len({frozenset(str(each).split(",")) for each in values}) > 1:
             raise ConfigError(
                 f"{variable}={os.environ[variable]!r} contradicts {ctx.meta[CONFIG_FILE]}, which has {repr(in_file) if in_file else 'the default'}. "
                 f"If etcd has run with these settings, it has followed the file: unset the variable. If raftkv has, it has followed the "

@@ -1,6 +1,7 @@
 """Determines the node's identity: from its data, or by creating or joining a cluster."""
 
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 from urllib.parse import urlsplit
 
 import structlog
@@ -23,6 +24,7 @@ from raftkv.server.replica.bootstrap import (
     member_id,
 )
 from raftkv.server.state.members import Members
+from raftkv.server.storage.data_dir import refuse_data_of_etcd
 from raftkv.server.storage.engine import Engine
 from raftkv.server.storage.identity import Identity, read_directory_ids, read_identity
 from raftkv.server.storage.overlay import Overlay
@@ -51,6 +53,8 @@ async def load_or_create_identity(engine: Engine, config: ServerConfig) -> Ident
         return found
     if config.force_new_cluster:
         raise ConfigError(f"--force-new-cluster: {config.directory} has no data of a member")
+    if config.data_dir is None:  # an earlier start may have left the default directory without a member
+        refuse_data_of_etcd(Path(f"{config.name}.etcd"))
     config.check_initial_cluster()
     check_peer_urls(config)
     await check_ports(config)  # before a first start that fails has recorded URLs that will be corrected

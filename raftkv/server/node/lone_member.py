@@ -2,6 +2,8 @@
 
 It has no other member to query, so it forms an empty cluster with the same ids. The members that were added later still connect to
 it. A node that has never known another member cannot have missed their addition, so such a connection proves the loss.
+
+They have another cluster id if the member was restored before, and expect another member id if it was replaced. One equal id suffices.
 """
 
 import asyncio
@@ -12,6 +14,7 @@ from raftkv.config import ServerConfig
 from raftkv.errors import ConfigError
 from raftkv.server.node.addresses import is_loopback
 from raftkv.server.peer.link import LAST_RETRY_S
+from raftkv.server.replica.bootstrap import cluster_id
 from raftkv.server.replica.components import ReplicaComponents
 from raftkv.server.replica.replica import Replica
 
@@ -40,8 +43,11 @@ class LoneMember:
         machine = self._replica.machine
         return list(machine.members) == [self._replica.settings.node_id] and not machine.removed
 
-    def unknown_member_connected(self) -> None:
-        """Called for a node that has this cluster's id, and a valid certificate if one is required."""
+    def unknown_member_connected(self, its_cluster_id: int) -> None:
+        """Called for a node that has this cluster's id or expects this member's, and has a valid certificate if one is required."""
+        own = self._replica.settings
+        if own.cluster_id not in {its_cluster_id, cluster_id([own.node_id])}:  # restored on purpose, beside the earlier cluster
+            return
         if self._is_alone() and self._replica.machine.applied_index >= self._first_last_index:
             self._has_found_others = True
             self._replica.fail(_refusal(self._config.directory))

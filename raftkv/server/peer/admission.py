@@ -53,8 +53,8 @@ class Admission:
     ) -> None:
         """`members` returns those that this node knows as of `applied_index`. `found` is called when they have named another member or URL."""
         self.removed: frozenset[int] = frozenset()
-        self.on_unknown: Callable[[], None] = lambda: None
-        """Called when an unknown node of this cluster connects."""
+        self.on_unknown: Callable[[int], None] = lambda _: None
+        """Called with the cluster id of a rejected node that has this cluster's id, or expects this member's."""
         self._this = this
         self._server_tls = server_tls
         self._dialler = dialler
@@ -78,6 +78,9 @@ class Admission:
         if hello.purpose == pb.Hello.JOIN:  # a joining node does not know its id yet
             return self._bad_certificate(transport, None)
         stranger = self._mismatch(hello) or self._unknown(hello.source, transport)
+        is_related = hello.cluster_id == self._this.cluster_id or hello.target == self._this.node_id
+        if stranger and is_related and hello.source != self._this.node_id and not self._bad_certificate(transport, None):
+            self.on_unknown(hello.cluster_id)
         return stranger or self._other_history(hello) or version_refusal(hello)
 
     def addresses(self, known: Mapping[int, str]) -> dict[int, str]:
@@ -101,8 +104,6 @@ class Admission:
     def _unknown(self, source: int, transport: asyncio.BaseTransport) -> str:
         member = {member.ID: member for member in self._members()}.get(source)
         if member is None:
-            if not self._bad_certificate(transport, None):
-                self.on_unknown()
             self.request_members()
             return f"{source:x} is not a member of the cluster, as far as member {self._this.node_id:x} knows"
         return self._bad_certificate(transport, member)

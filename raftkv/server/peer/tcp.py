@@ -139,8 +139,8 @@ class TcpTransport:
         self._update_links()
         self._learn_directories()
 
-    def on_unknown_member(self, callback: Callable[[], None]) -> None:
-        """Calls it whenever a node of this cluster connects that is not known as a member."""
+    def on_unknown_member(self, callback: Callable[[int], None]) -> None:
+        """Sets `Admission.on_unknown`."""
         self._admission.on_unknown = callback
 
     def set_removed(self, node_ids: Collection[int]) -> None:

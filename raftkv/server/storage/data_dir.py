@@ -25,12 +25,7 @@ def create_data_dir(path: Path) -> None:
             node is started with etcd's settings.
     """
     try:
-        if (path / "member" / "wal").is_dir():
-            raise StorageError(
-                f"data directory {path} holds data of etcd: stop etcd, run `raftkv snapshot restore {path} --data-dir NEW --bump-revision 0` with the "
-                "--name, --initial-cluster and --initial-advertise-peer-urls of this member, and start with --data-dir NEW; "
-                "or copy the keys from the running etcd with `raftkv migrate`"
-            )
+        refuse_data_of_etcd(path)
         if (path / UNFINISHED).exists():
             raise StorageError(f"data directory {path} was not restored completely: run `raftkv snapshot restore` again")
         if path.is_dir():
@@ -44,6 +39,16 @@ def create_data_dir(path: Path) -> None:
         raise StorageError(f"data directory {path}: {_access_denied(path)}") from error
     except OSError as error:
         raise StorageError(f"cannot create data directory {path}: {error.strerror}") from error
+
+
+def refuse_data_of_etcd(path: Path) -> None:
+    """Raises StorageError if it is a data directory of etcd."""
+    if (path / "member" / "wal").is_dir():
+        raise StorageError(
+            f"data directory {path} holds data of etcd: stop etcd, run `raftkv snapshot restore {path} --data-dir NEW --bump-revision 0` with the "
+            "--name, --initial-cluster and --initial-advertise-peer-urls of this member, and start with --data-dir NEW; "
+            "or copy the keys from the running etcd with `raftkv migrate`"
+        )
 
 
 def sync_directory(path: Path) -> None:

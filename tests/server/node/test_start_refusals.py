@@ -17,6 +17,7 @@ from raftkv.embed.process import Process
 from raftkv.pb import rpc
 from raftkv.server.node.lone_member import MARK
 from raftkv.server.node.process import FILES_INTERVAL_S
+from raftkv.server.storage.rocks import RocksEngine
 from raftkv_chaos.rigs.calls import Failure
 from tests.cli.commands import raftkv
 from tests.harness.raftkv import RaftkvCluster
@@ -94,6 +95,49 @@ def test_the_first_member_of_a_grown_cluster_does_not_serve_an_empty_store(clust
     start(cluster, first, AUTO)
     cluster.wait_ready()
     assert keys(first) == [b"key"]
+
+
+def restore_alone(cluster, node, backup):
+    lose(node)
+    member = ("--name", node.name, "--data-dir", node.data, "--initial-advertise-peer-urls", node.peer_url)
+    flags = [each for each in cluster._command(node) if each.startswith("--initial-cluster-token=")]
+    raftkv([], "snapshot", "restore", backup, *member, f"--initial-cluster={node.name}={node.peer_url}", *flags)
+
+
+@pytest.mark.parametrize("past", ["restored", "replaced"])
+def test_nor_does_a_first_member_that_has_other_ids_by_now(cluster, tmp_path, past):
+    first = cluster.nodes[0]
+    alone = f"--initial-cluster={first.name}={first.peer_url}"
+    if past == "restored":
+        start(cluster, first, alone)
+        cluster.wait_ready([first])
+        raftkv([first], "snapshot", "save", tmp_path / "backup")
+        restore_alone(cluster, first, tmp_path / "backup")
+    grow_from_one(cluster, alone)
+    if past == "replaced":
+        lose(first)
+        start(cluster, first, AUTO)
+        cluster.wait_ready()
+    lose(first)
+    start(cluster, first, alone)
+    assert first.process.wait_for_end(EXIT_S) == 2
+    assert "--initial-cluster-state auto" in first.process.log_tail()
+
+
+@pytest.mark.parametrize("fresh", ["restored", "with a new token"])
+def test_a_member_that_starts_over_on_purpose_serves_beside_its_earlier_cluster(cluster, tmp_path, fresh):
+    first, *others = cluster.nodes
+    flags = [f"--initial-cluster={first.name}={first.peer_url}"]
+    grow_from_one(cluster, *flags)
+    raftkv([first], "snapshot", "save", tmp_path / "backup")
+    if fresh == "restored":
+        restore_alone(cluster, first, tmp_path / "backup")
+    else:
+        lose(first)
+        flags.append("--initial-cluster-token=another")
+    start(cluster, first, *flags)
+    wait_for_line(cluster, others, "this is cluster")
+    put(first, "later")
 
 
 def test_a_new_lone_member_keeps_its_data_once_the_earlier_members_have_stopped(cluster):
@@ -217,6 +261,11 @@ def test_data_of_etcd_in_its_default_directory_is_not_overlooked(cluster, tmp_pa
     assert node.process.wait_for_end(EXIT_S) == 1
     assert f"{node.name}.etcd holds data of etcd" in node.process.log_tail()
     assert not Path(f"{node.name}.raftkv").exists()
+    RocksEngine(Path(f"{node.name}.raftkv")).close()  # as a start leaves it that has failed while etcd had the port
+    node.log.write_text("")
+    node.start()
+    assert node.process.wait_for_end(EXIT_S) == 1
+    assert f"{node.name}.etcd holds data of etcd" in node.process.log_tail()
 
 
 def test_a_variable_of_etcd_does_not_move_a_member_from_the_data_of_its_file(cluster, tmp_path):
@@ -240,6 +289,21 @@ def test_a_variable_of_etcd_does_not_move_a_member_from_the_data_of_its_file(clu
         cluster.wait_ready([node])
         assert keys(node) == expected
         node.process.terminate()
+
+
+def test_a_variable_of_etcd_opens_no_listener_beside_a_file_but_may_repeat_it_in_another_order(cluster, tmp_path):
+    node = cluster.nodes[0]
+    members = [f"{each.name}={each.peer_url}" for each in cluster.nodes]
+    (file := tmp_path / "etcd.yml").write_text(f"initial-cluster: {','.join(members)}\n")
+    flags = [each for each in cluster._command(node) if not each.startswith(("--initial-cluster=", "--listen-client-urls="))]
+    variables = {"ETCD_INITIAL_CLUSTER": ",".join(reversed(members)), "ETCD_LISTEN_CLIENT_URLS": f"http://{node.endpoint}"}
+    node.process = Process(node.name, [*flags, f"--config-file={file}"], log=node.log, environment=variables)
+    node.start()
+    assert node.process.wait_for_end(EXIT_S) == 2
+    assert "rename that to RAFTKV_LISTEN_CLIENT_URLS" in node.process.log_tail()
+    variables["RAFTKV_LISTEN_CLIENT_URLS"] = variables.pop("ETCD_LISTEN_CLIENT_URLS")
+    node.process = Process(node.name, [*flags, f"--config-file={file}"], log=node.log, environment=variables)
+    cluster.start()
 
 
 @pytest.mark.parametrize("prefix", ["", "peer-"])
