@@ -6,8 +6,9 @@ import pytest
 
 from raftkv.client import BlockingClient, CreateRevision, Put
 from raftkv.clock import SystemClock
-from raftkv.errors import LeaseNotFoundError, WatchCompactedError
+from raftkv.errors import LeaseNotFoundError, RoundOverError, WatchCompactedError
 from raftkv.pb import rpc
+from raftkv.pb.rendezvous import JobSettings
 from tests.cli.commands import raftkv
 from tests.harness.raftkv import RaftkvCluster
 
@@ -82,9 +83,28 @@ def test_a_repeated_restore_repeats_no_revision_and_is_equal_on_all_members(star
                     watch.next(timeout=60)
             assert client.range("key").kvs[0].value == b"saved"
             revision = client.put("other", "").header.revision
-            assert revision > lost
+            assert 10**14 > revision > lost  # Lua's JSON encoder keeps 14 digits
             for node in cluster.nodes:
                 assert node.caller.ask(rpc.RangeRequest(key=b"other")).kvs[0].mod_revision == revision
+
+
+def test_no_world_of_a_job_outlasts_a_restore_and_its_record_is_marked_until_it_changes(raftkv_node, tmp_path):
+    settings, mark = JobSettings(min_nodes=1, max_nodes=1), "/raftkv/rendezvous/job/restored"
+    with BlockingClient(raftkv_node.endpoints, timeout=60) as client:
+        job = client.rendezvous("job")
+        with job.participant("first", settings) as node:
+            node.next_round(timeout=60)
+            stale = node.worker()
+            stale.announce(10, "/10", by_worker=True)
+            raftkv(raftkv_node.nodes, "snapshot", "save", tmp_path / "backup")
+        restore(raftkv_node, tmp_path / "backup")
+        with pytest.raises(RoundOverError):
+            stale.announce(30, "/stale", by_worker=True)
+        with job.participant("second", settings) as node:
+            node.next_round(timeout=60)
+            assert (job.latest().step, client.range(mark).count) == (10, 1)
+            node.worker().announce(20, "/20", by_worker=True)
+            assert (job.latest().step, client.range(mark).count) == (20, 0)
 
 
 def test_an_exact_copy_keeps_holds_tokens_and_history(raftkv_node, tmp_path):

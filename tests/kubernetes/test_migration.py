@@ -26,11 +26,11 @@ def restore(cluster, file, restore_one):
             "initial-cluster": members,
             "initial-advertise-peer-urls": node.peer_url,
         }
-        restore_one("snapshot", "restore", file, "--bump-revision=0", *(f"--{name}={value}" for name, value in flags.items()))
+        restore_one("snapshot", "restore", file, *(f"--{name}={value}" for name, value in flags.items()))
 
 
 def by_raftkv(*arguments):
-    done = run_raftkv(*arguments)
+    done = run_raftkv(*arguments, "--bump-revision=0")
     assert done.returncode == 0, done.stderr
 
 

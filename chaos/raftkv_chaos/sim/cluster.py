@@ -289,7 +289,7 @@ class SimCluster:
                 members=urls,
                 peer_urls=urls[name],
                 token=ServerConfig().initial_cluster_token,
-                bump_revision=1_000_000,
+                bump_revision=100_000,
             )
             self.environment.cluster_id, member_id, _ = restore_engine(backup, engine, new, lambda *_: None)
             self.rename(machine, member_id)

@@ -284,7 +284,7 @@ def status(cli: CliContext, /, *, file: Path) -> None:
 @click.option(
     "--bump-revision",
     type=Number(0),
-    default=1_000_000,
+    default=100_000,
     show_default=True,
     help="The least number to add to the revision. 0: an exact copy with history and leases, if no write has followed FILE.",
 )
@@ -315,7 +315,8 @@ def restore(
     same FILE, with its own name and URLs, then start all of them. To replace one member of a running cluster, do not restore:
     start it with an empty data directory and --initial-cluster-state auto.
 
-    The new cluster repeats no revision or fencing token, has no history, and lets all restored leases expire.
+    The new cluster repeats no revision or fencing token, has no history, lets all restored leases expire, and restarts
+    the workers of training jobs.
     """
     from raftkv.server.replica.backup.restore import RestoredMember, restore_file
 

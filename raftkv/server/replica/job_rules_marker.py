@@ -19,7 +19,7 @@ from raftkv.server.replica.proposals import Proposals
 from raftkv.server.state.command import FINISH_RESTORE, LEASE_REVOKE, NODE_REPORTS, REJOIN, RENDEZVOUS, SET_JOB_RULES_9, body
 from raftkv.server.state.jobs import rules
 from raftkv.server.state.machine import StateMachine
-from raftkv.server.state.restoration import REVISIONS_PER_S
+from raftkv.server.state.restoration import EPOCH_UNIX_S, REVISIONS_PER_S
 
 _MAY_CHANGE_JOBS: Final = tuple(command.tag for command in (RENDEZVOUS, REJOIN, NODE_REPORTS, LEASE_REVOKE))
 
@@ -31,7 +31,7 @@ def marker_command(max_jobs: int) -> bytes:
 
 def _finish_of_restore(machine: StateMachine, unix_s: float) -> list[bytes]:
     """The command that must be the first entry of a restored cluster, if this member has applied none yet."""
-    request = FinishRestore(revision=int(unix_s * REVISIONS_PER_S))
+    request = FinishRestore(revision=int((unix_s - EPOCH_UNIX_S) * REVISIONS_PER_S))
     return (
         [body(FINISH_RESTORE, request.SerializeToString())] if machine.restoration.is_unfinished(machine.applied_index) else []
     )

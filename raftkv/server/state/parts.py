@@ -54,7 +54,7 @@ class StateParts:
         self.updates: UpdateApplier = UpdateApplier(self.store)
         self.rendezvous: JobStore = JobStore(state, self.store, self.lessor)
         self.lighthouses: LighthouseQuorums = LighthouseQuorums(state, self.store)
-        self.restoration: Restoration = Restoration(state, self.store, self.lessor)
+        self.restoration: Restoration = Restoration(state, self.store, self.lessor, self.rendezvous)
         self.applied_index = 0
         self.applied_term = 0
         self.entry_term: int = 0

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 from raftkv.client import BlockingClient
+from raftkv.client.jobs.config import PREFIX
 from raftkv.client.jobs.worker import JOB_NAMING
 from raftkv.errors import ConfigError, JobNotFoundError
 from raftkv.torch._loop.agreement import any_worker, from_first_worker, world_rank
@@ -34,7 +35,8 @@ def read_record(client: BlockingClient, job: str) -> Record:
         return Record()
     if (shard := latest.shards[0]).data.startswith(HAS_MANIFEST):
         steps = frozenset(each.step for each in rendezvous.checkpoints())
-        return Record(steps, shard.location, latest_training=shard.data.removeprefix(HAS_MANIFEST))
+        is_restored = bool(client.range(f"{PREFIX}{job}/restored").kvs)
+        return Record(steps, shard.location, latest_training=shard.data.removeprefix(HAS_MANIFEST), is_restored=is_restored)
     recorded = rendezvous.checkpoints(shards=True)
     plain = [
         Manifest(each.shards[0].location, each.step, job, job_step=each.step, progress=Progress(workers=len(each.shards)))

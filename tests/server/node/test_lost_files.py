@@ -143,7 +143,9 @@ def test_a_salvage_keeps_the_keys_behind_a_damaged_byte(lost, raftkv_node, tmp_p
     data = bytearray(log.read_bytes())
     data[data.index(b"/2000/30")] ^= 0xFF
     log.write_bytes(data)
-    assert "unfinished writes" not in restore(node, node.data.rename(tmp_path / "damaged"), "--salvage")
+    damaged = node.data.rename(tmp_path / "damaged")
+    assert "the lost files may have enabled authentication" in restore(node, damaged, "--salvage")
+    assert "unfinished writes" not in restore(node, damaged, "--salvage", "--allow-anonymous")
     node.start()
     assert count_keys(node) > 450  # RocksDB skips the rest of the damaged block
 

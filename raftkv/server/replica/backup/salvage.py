@@ -26,6 +26,7 @@ from raftkv.server.state.machine import APPLIED_ROW, StateMachine, no_response
 from raftkv.server.state.mvcc import layout
 from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.engine import LOST_DATA_ADVICE, Batch, Engine, Table
+from raftkv.server.storage.files import SYNCED
 from raftkv.server.storage.identity import read_identity
 from raftkv.server.storage.log import LogStore
 from raftkv.server.storage.overlay import Overlay
@@ -57,7 +58,8 @@ def salvage_keys(source: Path, engine: Engine, scratch: Path, *, allow_anonymous
         paths = _make_copies(source, Path(folder))
         copies = [stack.enter_context(closing(Remains(source, copy))) for copy in paths]
         was_on = any(row == ENABLED_ROW for copy in copies for row, _ in copy.rows(Table.AUTH))
-        if (was_on or paths[0].name != _APPLIED) and not allow_anonymous:
+        is_whole = paths[0].name == _APPLIED and (source / SYNCED).exists()  # only that file shows a lost end of the log
+        if (was_on or not is_whole) and not allow_anonymous:
             raise SnapshotFileError(
                 f"{source}: {'authentication was on' if was_on else 'the lost files may have enabled authentication'}, and a salvage "
                 "keeps no users, so anyone could read its keys. Pass --allow-anonymous. To require a login from the first start, "
