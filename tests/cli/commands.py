@@ -2,6 +2,7 @@
 
 import re
 import shlex
+import shutil
 
 from tests.harness.preloaded import run_raftkv
 
@@ -27,3 +28,17 @@ def restart(node, *flags):
         node.kill()
     node.process = type(node.process)(node.name, [*node.process.command, *map(str, flags)], log=node.log)
     node.start()
+
+
+def restore(cluster, file, *flags):
+    """Restores all members of a cluster from a snapshot, and starts them."""
+    members = ",".join(f"{node.name}={node.peer_url}" for node in cluster.nodes)
+    for node in cluster.nodes:
+        node.kill()
+        shutil.rmtree(node.data)
+    for node in cluster.nodes:
+        member = ("--name", node.name, "--data-dir", node.data, "--initial-advertise-peer-urls", node.peer_url)
+        raftkv([], "snapshot", "restore", file, *member, "--initial-cluster", members, *flags)
+    for node in cluster.nodes:
+        node.start()
+    cluster.wait_ready()

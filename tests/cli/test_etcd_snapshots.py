@@ -92,6 +92,17 @@ def test_data_is_the_same_after_etcd_to_raftkv_to_etcd(tmp_path: Path) -> None:
         write_and_authenticate(third)
 
 
+def test_a_compacted_deletion_is_no_fall_of_the_revision(tmp_path: Path) -> None:
+    with EtcdCluster(tmp_path / "etcd", options=FAST) as cluster:
+        ask, endpoints = cluster.nodes[0].caller.ask, f"--endpoints={cluster.endpoints[0]}"
+        for key in (b"stays", b"lock"):
+            ask(rpc.PutRequest(key=key))
+        raftkv("snapshot", "backup", tmp_path / "backups", endpoints)
+        ask(rpc.CompactionRequest(revision=ask(rpc.DeleteRangeRequest(key=b"lock")).header.revision, physical=True))
+        raftkv("snapshot", "backup", tmp_path / "backups", endpoints)
+    assert [file.suffix for file in (tmp_path / "backups").iterdir()] == [".snapshot"] * 2
+
+
 def write_and_authenticate(cluster: ServerCluster) -> None:
     """etcd changes the database that was written here: it splits and merges its pages."""
     ask = cluster.nodes[0].caller.ask

@@ -1,7 +1,5 @@
 """A restore under clients that keep running: no hold returns for good, and no token passes or repeats."""
 
-import shutil
-
 import pytest
 
 from raftkv.client import BlockingClient, CreateRevision, Put
@@ -9,23 +7,10 @@ from raftkv.clock import SystemClock
 from raftkv.errors import LeaseNotFoundError, RoundOverError, WatchCompactedError
 from raftkv.pb import rpc
 from raftkv.pb.rendezvous import JobSettings
-from tests.cli.commands import raftkv
+from tests.cli.commands import raftkv, restore
 from tests.harness.raftkv import RaftkvCluster
 
 pytestmark = pytest.mark.slow
-
-
-def restore(cluster, file, *flags):
-    members = ",".join(f"{node.name}={node.peer_url}" for node in cluster.nodes)
-    for node in cluster.nodes:
-        node.kill()
-        shutil.rmtree(node.data)
-    for node in cluster.nodes:
-        member = ("--name", node.name, "--data-dir", node.data, "--initial-advertise-peer-urls", node.peer_url)
-        raftkv([], "snapshot", "restore", file, *member, "--initial-cluster", members, *flags)
-    for node in cluster.nodes:
-        node.start()
-    cluster.wait_ready()
 
 
 @pytest.mark.parametrize("file_format", ["raftkv", "etcd"])

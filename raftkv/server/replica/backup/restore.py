@@ -154,8 +154,10 @@ def _etcd_status(file: Path, progress: Progress) -> SnapshotFileStatus:
                 checksum = zlib.crc32(value, zlib.crc32(name, checksum))
                 done += len(name) + len(value)
                 if bucket == b"key":
-                    revision = REVISION.unpack_from(name)[0]
+                    revision = max(revision, REVISION.unpack_from(name)[0])
                     (live.discard if name[REVISION.size :] == TOMBSTONE else live.add)(KeyValue.FromString(value).key)
+                elif bucket == b"meta" and name == b"scheduledCompactRev":  # it may have removed the newest revisions
+                    revision = max(revision, REVISION.unpack(value)[0])
             progress(done, database.size)
         return SnapshotFileStatus(checksum, revision, len(live), database.size)
 
