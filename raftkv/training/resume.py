@@ -66,8 +66,6 @@ class Record:
     """The latest first."""
     latest_training: str = "1"
     """The name of the training that has saved `latest`."""
-    is_restored: bool = False
-    """Whether it comes from a backup of the cluster, and has not changed since."""
 
     def has_refused(self, saved: Manifest) -> bool:
         """Whether it is unfinished, or a survivor's that has come too late. An accepted one is the latest until a world resumes."""
@@ -82,8 +80,8 @@ class Record:
         return os.path.realpath(saved.location) == os.path.realpath(self.latest)
 
     def has_discarded(self, saved: Manifest) -> bool:
-        """A record also lacks the checkpoints from before it was created, the oldest ones, and those since its backup."""
-        if saved.rejected or (self.is_restored and saved.job_step > max(self.steps, default=0)):
+        """A record also lacks the checkpoints from before it was created, and the oldest ones."""
+        if saved.rejected:
             return False
         return saved.announced and saved.job_step not in self.steps and saved.job_step > min(self.steps, default=saved.job_step)
 

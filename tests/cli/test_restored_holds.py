@@ -73,8 +73,8 @@ def test_a_repeated_restore_repeats_no_revision_and_is_equal_on_all_members(star
                 assert node.caller.ask(rpc.RangeRequest(key=b"other")).kvs[0].mod_revision == revision
 
 
-def test_no_world_of_a_job_outlasts_a_restore_and_its_record_is_marked_until_it_changes(raftkv_node, tmp_path):
-    settings, mark = JobSettings(min_nodes=1, max_nodes=1), "/raftkv/rendezvous/job/restored"
+def test_no_world_of_a_job_outlasts_a_restore(raftkv_node, tmp_path):
+    settings = JobSettings(min_nodes=1, max_nodes=1)
     with BlockingClient(raftkv_node.endpoints, timeout=60) as client:
         job = client.rendezvous("job")
         with job.participant("first", settings) as node:
@@ -87,9 +87,9 @@ def test_no_world_of_a_job_outlasts_a_restore_and_its_record_is_marked_until_it_
             stale.announce(30, "/stale", by_worker=True)
         with job.participant("second", settings) as node:
             node.next_round(timeout=60)
-            assert (job.latest().step, client.range(mark).count) == (10, 1)
+            assert job.latest().step == 10
             node.worker().announce(20, "/20", by_worker=True)
-            assert (job.latest().step, client.range(mark).count) == (20, 0)
+            assert job.latest().step == 20
 
 
 def test_an_exact_copy_keeps_holds_tokens_and_history(raftkv_node, tmp_path):

@@ -1,6 +1,8 @@
-"""A training continues through a restore of the cluster, from a checkpoint that is newer than the backup."""
+"""A training through a restore of the cluster: it goes on, or stops with a remedy that keeps all of its progress."""
 
 from pathlib import Path
+
+import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
@@ -9,22 +11,44 @@ from tests.harness.raftkv import RaftkvCluster
 from tests.torch.agents import Agent, agents, wait_until
 
 PROGRAM = Path(__file__).parent / "programs" / "resumed_across_releases.py"
-STEPS = 200
 
 
-def test_a_restore_counts_as_no_failure_and_costs_no_checkpoint(tmp_path):
-    with RaftkvCluster(tmp_path / "cluster") as cluster, BlockingClient(cluster.endpoints, timeout=30) as client:
-        options = ["--nnodes=1", "--max-restarts=0", "--rdzv-backend=raftkv", f"--rdzv-endpoint={cluster.endpoints[0]}"]
-        program = [str(PROGRAM), str(tmp_path / "saved"), str(STEPS), "0.05"]
-        agent = Agent("a", [*options, "--rdzv-id=job", *program], folder=tmp_path, environment={})
+@pytest.fixture
+def cluster(tmp_path):
+    with RaftkvCluster(tmp_path / "cluster") as cluster:
+        yield cluster
+
+
+def launch(name, cluster, folder, *, step_s):
+    options = ["--nnodes=1", "--max-restarts=0", "--rdzv-backend=raftkv", f"--rdzv-endpoint={cluster.endpoints[0]}"]
+    program = [str(PROGRAM), str(folder / "saved"), "1000", str(step_s)]
+    return Agent(name, [*options, "--rdzv-id=job", *program], folder=folder, environment={})
+
+
+def test_a_restore_restarts_the_workers_and_counts_as_no_failure(cluster, tmp_path):
+    agent = launch("a", cluster, tmp_path, step_s=1)
+    with agents(agent), BlockingClient(cluster.endpoints, timeout=30) as client:
+        wait_until(lambda: agent.said("step 1 has"), agent)
+        raftkv(cluster.nodes, "snapshot", "save", tmp_path / "backup")
+        restore(cluster, tmp_path / "backup")
+        wait_until(lambda: len(agent.said("begins with")) == 2, agent)
+        status = client.rendezvous("job").status()
+        assert (status.phase, status.round, status.restarts) == (pb.FORMED, 2, 0)
+
+
+def test_checkpoints_that_the_backup_lacks_stay_until_its_record_is_removed(cluster, tmp_path):
+    first = launch("a", cluster, tmp_path, step_s=0.1)
+    with agents(first), BlockingClient(cluster.endpoints, timeout=30) as client:
         job = client.rendezvous("job")
-        with agents(agent):
-            wait_until(lambda: agent.said("step 1 has") and job.latest(), agent)
-            raftkv(cluster.nodes, "snapshot", "save", tmp_path / "backup")
-            later = job.latest().step + 30  # the loop has then deleted all checkpoints of the backup
-            wait_until(lambda: job.latest().step >= later, agent)
-            restore(cluster, tmp_path / "backup")
-            assert agent.wait() == 0
-        (resumed,) = agent.said(r"resuming after step (\d+)")
-        assert int(resumed) >= later
-        assert (job.status().outcome, job.status().restarts) == (pb.SUCCEEDED, 0)
+        wait_until(lambda: first.said("step 1 has") and job.latest(), first)
+        raftkv(cluster.nodes, "snapshot", "save", tmp_path / "backup")
+        later = job.latest().step + 30  # the loop has then deleted all checkpoints of the backup
+        wait_until(lambda: job.latest().step >= later, first)
+        restore(cluster, tmp_path / "backup")
+        assert first.wait() == 1
+        assert first.said("raftkv job remove job")
+    raftkv(cluster.nodes, "job", "remove", "job")
+    second = launch("b", cluster, tmp_path, step_s=0.1)
+    with agents(second):
+        wait_until(lambda: second.said("resuming after step"), second)
+        assert int(second.said(r"resuming after step (\d+)")[0]) >= later

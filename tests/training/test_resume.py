@@ -74,16 +74,6 @@ def test_a_checkpoint_that_an_outdated_record_lacks_is_not_skipped_in_silence(tm
         choose(training, record)
 
 
-def test_a_restored_record_lacks_later_checkpoints_but_still_discards_earlier_ones(tmp_path):
-    record = replace(record_of(save(tmp_path, 10), recorded := save(tmp_path, 30)), is_restored=True)
-    save(tmp_path, 20)
-    later = save(tmp_path, 40)
-    shutil.rmtree(recorded.location)
-    assert chosen(tmp_path, record) == 40
-    shutil.rmtree(later.location)
-    assert chosen(tmp_path, record) == 10
-
-
 def test_trainings_have_their_own_checkpoints(tmp_path):
     record = record_of(save(tmp_path / "a", 10, ended="finished"), save(tmp_path / "a", 5, training="2", number=1, job_step=15))
     assert [chosen(tmp_path / "a", record, name=str(number + 1), number=number) for number in range(3)] == [10, 5, None]

@@ -9,7 +9,6 @@ from functools import partial
 from typing import Any
 
 from raftkv.client import BlockingClient
-from raftkv.client.jobs.config import PREFIX
 from raftkv.client.jobs.worker import JOB_NAMING
 from raftkv.errors import ConfigError, JobNotFoundError
 from raftkv.torch._loop.agreement import any_worker, from_first_worker, world_rank
@@ -35,8 +34,7 @@ def read_record(client: BlockingClient, job: str) -> Record:
         return Record()
     if (shard := latest.shards[0]).data.startswith(HAS_MANIFEST):
         steps = frozenset(each.step for each in rendezvous.checkpoints())
-        is_restored = bool(client.range(f"{PREFIX}{job}/restored").kvs)
-        return Record(steps, shard.location, latest_training=shard.data.removeprefix(HAS_MANIFEST), is_restored=is_restored)
+        return Record(steps, shard.location, latest_training=shard.data.removeprefix(HAS_MANIFEST))
     recorded = rendezvous.checkpoints(shards=True)
     plain = [
         Manifest(each.shards[0].location, each.step, job, job_step=each.step, progress=Progress(workers=len(each.shards)))

@@ -13,6 +13,11 @@
 {{ .Release.Name }}-peers{{ if .Values.tls.secretName }}.{{ .Release.Namespace }}.svc{{ end }}
 {{- end }}
 
+{{/* The port for probes, which have neither a client certificate nor a login. */}}
+{{- define "raftkv.healthPort" -}}
+{{ if or .Values.tls.secretName .Values.auth.rootPasswordSecretName }}metrics{{ else }}client{{ end }}
+{{- end }}
+
 {{- define "raftkv.pod" -}}
 # Otherwise Kubernetes sets variables such as RAFTKV_PORT, which look like settings.
 enableServiceLinks: false

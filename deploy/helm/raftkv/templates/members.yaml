@@ -3,6 +3,7 @@
 {{- $restore := (.Values.restore).snapshot }}
 {{- $scheme := include "raftkv.scheme" . }}
 {{- $domain := include "raftkv.domain" . }}
+{{- $health := include "raftkv.healthPort" . }}
 {{- $members := list }}
 {{- range until (int .Values.replicas) }}
 {{- $pod := printf "%s-%d" $.Release.Name . }}
@@ -98,16 +99,16 @@ spec:
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
           startupProbe:
-            httpGet: {path: /livez, port: metrics}
+            httpGet: {path: /livez, port: {{ $health }}}
             periodSeconds: 2
             failureThreshold: 150
           livenessProbe:
-            httpGet: {path: /livez, port: metrics}
+            httpGet: {path: /livez, port: {{ $health }}}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /readyz, port: metrics}
+            httpGet: {path: /readyz, port: {{ $health }}}
             periodSeconds: 5
             timeoutSeconds: 3
           resources:

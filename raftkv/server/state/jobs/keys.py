@@ -12,7 +12,6 @@
     /raftkv/rendezvous/JOB/shards/STEP/RANK      a shard of a checkpoint, complete or not; RANK.WORKER for that of one worker
     /raftkv/rendezvous/JOB/shards/STEP/common    with common_shards, the shards of all ranks that have no key of their own
     /raftkv/rendezvous/JOB/staged/STEP/RANK      a shard of an incomplete checkpoint whose step has a complete one
-    /raftkv/rendezvous/JOB/restored              the checkpoints come from a backup, and later ones may exist; until they next change
     /raftkv/rendezvous/JOB/preempted/NODE        a node that has had a notice of preemption
     /raftkv/rendezvous/JOB/stopped/NODE          a node that has stopped at the agreed step, while others are saving
     /raftkv/rendezvous/JOB/handover              the handover of a world whose workers have opted in
@@ -51,11 +50,6 @@ def job_prefix(job: str) -> str:
 def head_key(job: str) -> str:
     """The key of a job's head."""
     return f"{PREFIX}{job}/job"
-
-
-def restored_key(job: str) -> str:
-    """The key of a job whose record of checkpoints may be incomplete."""
-    return f"{PREFIX}{job}/restored"
 
 
 def member_key(job: str, node: str) -> str:
