@@ -18,10 +18,12 @@ set -euo pipefail
 
 : "${1:?usage: sbatch training.sbatch [OPTIONS OF TORCHRUN] train.py [ARGUMENTS]}"
 run=${TRAINING_RUN:-$SLURM_JOB_ID}
+slurm_job=$SLURM_JOB_ID # for one element of an array, this id means all of them
+if [[ -n ${SLURM_ARRAY_JOB_ID:-} ]]; then slurm_job=${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID; fi
 requeue_code=75
 node_failures=$((SLURM_NNODES > 1 ? 2 : 0)) # without its only node, a job would stand still for each cool-down
 conf=requeue_exit_code=$requeue_code,max_node_failures=$node_failures,cool_down=10m,join_timeout=15m,success_delay=5
-conf+=,scheduler_job=${run//[,=]/-} # allocations with one TRAINING_RUN are one run
+conf+=,scheduler_job=$SLURM_JOB_ID # allocations that train together set one name in TRAINING_RDZV_CONF
 # The time for saving, within that of --signal above, unless torchrun gets its own flag for it.
 if [[ " $*" != *" --shutdown"[-_]timeout* ]]; then conf+=,shutdown_timeout=${TORCH_ELASTIC_SHUTDOWN_TIMEOUT:-300}; fi
 
@@ -70,7 +72,7 @@ done
 
 signal=""
 trap 'signal=TERM' TERM # Slurm has signalled the steps, too, and decides itself about a requeue
-trap 'signal=USR1; scancel --signal=USR1 "$SLURM_JOB_ID"' USR1
+trap 'signal=USR1; scancel --signal=USR1 "$slurm_job"' USR1
 srun --overlap --no-kill --kill-on-bad-exit=0 --wait=0 \
     torchrun --nnodes="1:$SLURM_NNODES" --nproc-per-node=gpu --max-restarts=100 \
     --rdzv-backend raftkv --rdzv-endpoint "$RAFTKV_ENDPOINTS" --rdzv-id "$run" --rdzv-conf "$conf" "${arguments[@]}" &
@@ -86,6 +88,6 @@ case $outcome in
     paused | unknown) status=$requeue_code ;;
 esac
 if [[ $signal != TERM && $status != 0 && ($signal == USR1 || $status == "$requeue_code") ]]; then
-    scontrol requeue "$SLURM_JOB_ID"
+    scontrol requeue "$slurm_job"
 fi
 exit $status

@@ -1,7 +1,7 @@
 """This process as a node of its job: it joins when JAX first needs its rank, and leaves when it exits.
 
-At exit the process reports success, or a failure if an uncaught exception ends it. After a notice that the program has handled itself
-(notices.py) it reports neither. If it is killed, its lease ends (keeper.py).
+At exit the process reports success or a failure (exit_status.py). If that is unknown, or after a notice that the program has handled
+itself (notices.py), it reports neither. If it is killed, its lease ends (keeper.py).
 
 Process 0 of a round serves JAX's coordinator at a port that was free when it joined. The port stays bound, without listening, until
 the round has formed, so that two processes of a host never choose the same one.
@@ -29,6 +29,7 @@ from raftkv.client.jobs.settings import after_close
 from raftkv.client.loop_thread import loop_thread
 from raftkv.embed.job import job_members_from_environment
 from raftkv.errors import JobClosedError, PreemptedError, RaftKVError, RendezvousTimeoutError
+from raftkv.jax import exit_status
 from raftkv.jax.keeper import KeptLease
 from raftkv.jax.notices import OwnNotices
 from raftkv.jax.settings import ProcessSettings, from_environment
@@ -39,6 +40,10 @@ TIMEOUT_S = 300.0
 """Timeout for the round, unless JAX sets one."""
 LEAVE_S = 10.0
 """How long an ending process waits for the cluster. After that, its lease expires."""
+UNKNOWN_EXIT = (
+    "this process reports neither success nor failure, because Python does not show the code of its SystemExit. "
+    "Import raftkv.jax at the top of the program, and end with sys.exit(CODE)"
+)
 
 
 class Process:
@@ -56,7 +61,7 @@ class Process:
         self._opened = False
         self.awaits_outcome = False
         self.exit_code = 0
-        """After `close`: the exit code that makes the launcher start this process again; 0: none is needed, or none is set."""
+        """After `close`: the exit code that makes the launcher start this process again; 0: none is needed."""
 
     async def _make(self) -> None:
         settings = self._settings
@@ -106,10 +111,15 @@ class Process:
         joining = self._agent.next_round(timeout=max(0.0, left_s))
         return await (joining if self._members is None else self._members.next_round(self._settings.node, joining))
 
-    def close(self, failure: BaseException | None, *, preempted: bool = False, wait: bool = False) -> None:
-        """Reports the result, and leaves. `wait`: with a requeue exit code, a finished process stays, and sets `awaits_outcome`."""
+    def close(self, failure: str | None, *, preempted: bool = False, wait: bool = False) -> None:
+        """Reports the result, and leaves. `failure`: as `exit_status.failure`. `wait`: a finished process stays, and sets
+        `awaits_outcome`.
+        """
         self._participant.preempted = preempted
-        wait = wait and bool(self._settings.requeue_exit_code)
+        if failure is None and not preempted and self._participant.round is not None:
+            log_line(UNKNOWN_EXIT)
+            with suppress(RuntimeError):
+                jax.distributed.shutdown()  # waits for the others, which may still need this round
         loop_thread().run(self._close_after(lambda: self._report_result(failure, wait=wait)))
 
     def close_after_outcome(self) -> None:
@@ -130,10 +140,12 @@ class Process:
         if self._members is not None:
             await self._members.leave()
 
-    async def _report_result(self, failure: BaseException | None, *, wait: bool) -> None:
+    async def _report_result(self, failure: str | None, *, wait: bool) -> None:
+        if failure is None and not self._participant.preempted:
+            return
         with suppress(RaftKVError):
-            if failure is not None:
-                await self._participant.fail(f"{type(failure).__name__}: {failure}".splitlines()[0])
+            if failure:
+                await self._participant.fail(failure.splitlines()[0])
                 return
             self.exit_code = self._settings.requeue_exit_code
             if not self._participant.preempted and await self._agent.finish(timeout=0):
@@ -182,7 +194,8 @@ class _Holder:
         with self._lock:
             process, self._process = self._process, None
         if process is not None:
-            process.close(getattr(sys, "last_value", None), preempted=self._notices.close() and at_exit, wait=at_exit)
+            failure = exit_status.failure() if at_exit else ""
+            process.close(failure, preempted=self._notices.close() and at_exit, wait=at_exit)
             self._exit_code, self._finished = process.exit_code, process if process.awaits_outcome else None
 
     def exit_with_outcome(self) -> None:

@@ -35,7 +35,7 @@ class ProcessSettings:
     segments: tuple[str, ...] = ()
     ttl: int = 10
     temporary_name: bool = False
-    requeue_exit_code: int = 0
+    requeue_exit_code: int
     reopen: bool = False
     user: str | None = None
     password: str = field(default="", repr=False)

@@ -1194,12 +1194,14 @@ class WorldResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[WorldNode, _Mapping]]] = ...) -> None: ...
 
 class HistoryRequest(_message.Message):
-    __slots__ = ("job", "brief")
+    __slots__ = ("job", "brief", "launcher")
     JOB_FIELD_NUMBER: _ClassVar[int]
     BRIEF_FIELD_NUMBER: _ClassVar[int]
+    LAUNCHER_FIELD_NUMBER: _ClassVar[int]
     job: str
     brief: bool
-    def __init__(self, job: _Optional[str] = ..., brief: _Optional[bool] = ...) -> None: ...
+    launcher: JoinRequest
+    def __init__(self, job: _Optional[str] = ..., brief: _Optional[bool] = ..., launcher: _Optional[_Union[JoinRequest, _Mapping]] = ...) -> None: ...
 
 class RoundEnd(_message.Message):
     __slots__ = ("round", "reason", "stacks", "handover", "end")
@@ -1284,7 +1286,7 @@ class LostTime(_message.Message):
     def __init__(self, gathering: _Optional[float] = ..., startup: _Optional[float] = ..., restoring: _Optional[float] = ..., repeating: _Optional[float] = ..., hanging: _Optional[float] = ..., paused: _Optional[float] = ...) -> None: ...
 
 class HistoryResponse(_message.Message):
-    __slots__ = ("header", "rounds", "missing", "excluded", "working_seconds", "lost_by_cause", "spans", "closed_seconds", "joined", "similar_jobs", "without_steps", "exclusions", "closed_earlier", "without_submissions")
+    __slots__ = ("header", "rounds", "missing", "excluded", "working_seconds", "lost_by_cause", "spans", "closed_seconds", "joined", "similar_jobs", "without_steps", "exclusions", "closed_earlier", "without_submissions", "has_run_launcher")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_FIELD_NUMBER: _ClassVar[int]
     MISSING_FIELD_NUMBER: _ClassVar[int]
@@ -1299,6 +1301,7 @@ class HistoryResponse(_message.Message):
     EXCLUSIONS_FIELD_NUMBER: _ClassVar[int]
     CLOSED_EARLIER_FIELD_NUMBER: _ClassVar[int]
     WITHOUT_SUBMISSIONS_FIELD_NUMBER: _ClassVar[int]
+    HAS_RUN_LAUNCHER_FIELD_NUMBER: _ClassVar[int]
     header: _rpc_pb2.ResponseHeader
     rounds: _containers.RepeatedCompositeFieldContainer[RoundEnd]
     missing: _containers.RepeatedScalarFieldContainer[str]
@@ -1313,7 +1316,8 @@ class HistoryResponse(_message.Message):
     exclusions: _containers.RepeatedCompositeFieldContainer[Exclusion]
     closed_earlier: bool
     without_submissions: bool
-    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., rounds: _Optional[_Iterable[_Union[RoundEnd, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., working_seconds: _Optional[float] = ..., lost_by_cause: _Optional[_Union[LostTime, _Mapping]] = ..., spans: _Optional[_Iterable[_Union[Goodput.Span, _Mapping]]] = ..., closed_seconds: _Optional[float] = ..., joined: _Optional[_Iterable[str]] = ..., similar_jobs: _Optional[_Iterable[str]] = ..., without_steps: _Optional[bool] = ..., exclusions: _Optional[_Iterable[_Union[Exclusion, _Mapping]]] = ..., closed_earlier: _Optional[bool] = ..., without_submissions: _Optional[bool] = ...) -> None: ...
+    has_run_launcher: bool
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., rounds: _Optional[_Iterable[_Union[RoundEnd, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., working_seconds: _Optional[float] = ..., lost_by_cause: _Optional[_Union[LostTime, _Mapping]] = ..., spans: _Optional[_Iterable[_Union[Goodput.Span, _Mapping]]] = ..., closed_seconds: _Optional[float] = ..., joined: _Optional[_Iterable[str]] = ..., similar_jobs: _Optional[_Iterable[str]] = ..., without_steps: _Optional[bool] = ..., exclusions: _Optional[_Iterable[_Union[Exclusion, _Mapping]]] = ..., closed_earlier: _Optional[bool] = ..., without_submissions: _Optional[bool] = ..., has_run_launcher: _Optional[bool] = ...) -> None: ...
 
 class Exclusion(_message.Message):
     __slots__ = ("node", "reason", "ends", "remaining_seconds", "kind")

@@ -1,6 +1,7 @@
 """Checks the GPUs with nvidia-smi: their number, temperature, uncorrectable memory errors, and the recovery that their driver asks for."""
 
 import csv
+import re
 import subprocess
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -10,20 +11,22 @@ from raftkv.preflight.check import DEFAULT_TIMEOUT_S, CheckResult
 ERRORS = "ecc.errors.uncorrected.volatile.total"
 FIELDS = ("index", "name", "temperature.gpu", ERRORS)
 """Supported by all drivers."""
-NEWER_FIELDS = ("retired_pages.pending", "remapped_rows.pending", "remapped_rows.failure")
+RETIRED = "retired_pages.pending"
+REMAPPED = ("remapped_rows.pending", "remapped_rows.failure")
+"""Driver 535 has these only in --query-remapped-rows, which names a GPU by its UUID."""
 RECOVERY = "gpu_recovery_action"
 """`None`, or the remedy after a fault: `Reset`, `Reboot`, `Drain P2P`, `Drain and Reset`.
 
 NVIDIA, "GPU Memory Error Management", Error Recovery and Response Flags.
 """
-QUERIES = ((*FIELDS, *NEWER_FIELDS, RECOVERY), (*FIELDS, *NEWER_FIELDS), FIELDS)
+QUERIES = ((*FIELDS, RETIRED, *REMAPPED, RECOVERY), (*FIELDS, RETIRED, *REMAPPED), (*FIELDS, RETIRED, "uuid"), FIELDS)
 """From the newest drivers to the oldest."""
 NOT_REPORTED = frozenset(
     {"n/a", "not supported", "insufficient permissions", "deprecated", "requested functionality has been deprecated"}
 )
 """The texts that nvidia-smi prints, mostly in brackets, for a value that a healthy GPU lacks or withholds."""
-UNKNOWN_FIELD = "is not a valid field"
-"""nvidia-smi prints this if the driver is older than a field."""
+UNKNOWN_FIELD = re.compile("is not a valid field|is not recognized|Invalid combination of input arguments")
+"""nvidia-smi prints this if the driver is older than a field or an option."""
 FLAGGED = {
     "retired_pages.pending": "bad memory pages wait for a reset",
     "remapped_rows.pending": "bad memory rows wait for a reset",
@@ -49,14 +52,23 @@ class GpuCheck:
     def run(self) -> CheckResult:
         """Runs nvidia-smi."""
         for fields in QUERIES:
-            found = self._query(fields)
-            if not (isinstance(found, CheckResult) and UNKNOWN_FIELD in found.text):
+            found = self._query("gpu", fields)
+            if not _is_too_old(found):
                 break
+        if isinstance(found, list) and found and "uuid" in fields:
+            found = self._with_remapped_rows(found)
         return found if isinstance(found, CheckResult) else self._check_rows(found, "no GPU")
 
-    def _query(self, fields: Sequence[str]) -> list[dict[str, str]] | CheckResult:
+    def _with_remapped_rows(self, gpus: list[dict[str, str]]) -> list[dict[str, str]] | CheckResult:
+        found = self._query("remapped-rows", ("gpu_uuid", *REMAPPED))
+        if isinstance(found, CheckResult):
+            return gpus if _is_too_old(found) else found
+        by_uuid = {row.pop("gpu_uuid"): row for row in found}
+        return [gpu | by_uuid.get(gpu["uuid"], {}) for gpu in gpus]
+
+    def _query(self, subject: str, fields: Sequence[str]) -> list[dict[str, str]] | CheckResult:
         """Returns one row for each GPU, or the failure."""
-        command_line = [*self.command, f"--query-gpu={','.join(fields)}", "--format=csv,noheader,nounits"]
+        command_line = [*self.command, f"--query-{subject}={','.join(fields)}", "--format=csv,noheader,nounits"]
         try:
             done = subprocess.run(command_line, capture_output=True, text=True, timeout=self.timeout_s, check=False)  # noqa: S603 (fixed arguments)
         except FileNotFoundError:
@@ -100,6 +112,10 @@ class GpuCheck:
         return CheckResult(self.name, passed=False, text=text)
 
 
+def _is_too_old(found: object) -> bool:
+    return isinstance(found, CheckResult) and UNKNOWN_FIELD.search(found.text) is not None
+
+
 def _is_not_reported(value: str) -> bool:
     return value.strip("[] ").lower() in NOT_REPORTED
 
@@ -108,6 +124,6 @@ def _is_error(field: str, value: str) -> bool:
     """Whether the driver has answered with an error in place of a value: `[GPU requires reset]`, `[Unknown Error]`, `ERR!`."""
     if _is_not_reported(value):
         return False
-    if field in {"name", RECOVERY}:
+    if field in {"name", "uuid", RECOVERY}:
         return value.startswith("[") or value == "ERR!"
     return not value.isdecimal() and value not in {"Yes", "No"}

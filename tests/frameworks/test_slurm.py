@@ -181,7 +181,7 @@ def test_job_finishes_on_all_nodes_after_their_workers_have_failed_for_six_round
     assert job.output.read_text().count("joins again within cool_down=600 s") == 2
 
 
-def test_allocation_after_the_success_completes_only_with_the_same_command(tmp_path_factory):
+def test_submission_after_the_success_completes_only_as_a_part_of_that_run(tmp_path_factory):
     folder = tmp_path_factory.mktemp("slurm")
     (folder / "saves.py").write_text("from raftkv.client import BlockingClient\nBlockingClient().job().announce(5, '/5')")
     with RaftkvCluster(folder / "cluster") as cluster, running(folder) as slurm:
@@ -192,7 +192,24 @@ def test_allocation_after_the_success_completes_only_with_the_same_command(tmp_p
             slurm.wait_until(lambda: slurm.state(job) in {"COMPLETED", "FAILED"})
             return slurm.state(job)
 
+        assert [outcome(rate) for rate in "11"] == ["COMPLETED", "FAILED"]
+        slurm.environment |= {"TRAINING_RUN": "named", "TRAINING_RDZV_CONF": "scheduler_job=named"}
         assert [outcome(rate) for rate in "112"] == ["COMPLETED", "COMPLETED", "FAILED"]
+
+
+def test_time_limit_of_an_element_requeues_only_that_element(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("slurm")
+    program = "echo $SLURM_ARRAY_TASK_ID >> ran; [ $SLURM_ARRAY_TASK_ID = 0 ] || until [ -e end ]; do sleep 0.2; done"
+    (ran := folder / "ran").touch()
+    with running(folder) as slurm:
+        options = ["--nproc-per-node=1", "--no-python", "sh", "-c", program]
+        array = slurm.run("sbatch", "--parsable", "--array=0-2", "--nodes=1", SCRIPT, *options)
+        slurm.wait_until(lambda: len(ran.read_text().split()) == 3 and slurm.state(f"{array}_0") == "COMPLETED")
+        slurm.run("scancel", "--batch", "--signal=USR1", f"{array}_2")  # the last element has the array's id
+        slurm.wait_until(lambda: ran.read_text().split().count("2") == 2)
+        (folder / "end").touch()
+        slurm.wait_until(lambda: not slurm.run("squeue", "--noheader"))
+    assert sorted(ran.read_text().split()) == ["0", "1", "2", "2"]
 
 
 def test_later_element_of_an_array_completes_on_a_machine_that_the_run_has_freed(tmp_path_factory):
@@ -200,12 +217,12 @@ def test_later_element_of_an_array_completes_on_a_machine_that_the_run_has_freed
     with RaftkvCluster(folder / "cluster") as cluster, running(folder) as slurm:
         step = (
             f"srun {sys.executable} -m torch.distributed.run --nnodes=1:2 --rdzv-backend=raftkv --rdzv-id=$SLURM_ARRAY_JOB_ID "
-            f"--rdzv-endpoint={cluster.endpoints[0]} --rdzv-conf=last_call_timeout=0.1 --no-python sh -c 'echo trains >> ran'"
+            f"--rdzv-endpoint={cluster.endpoints[0]} --rdzv-conf=last_call_timeout=0.1,scheduler_job=$SLURM_ARRAY_JOB_ID --no-python sh -c 'echo trains >> ran'"
         )
-        script = f"for step in a b; do {step}; echo $step:$? >> ran; [ $SLURM_ARRAY_TASK_ID = 0 ] || break; done"
+        script = f"{step}; echo $? >> ran"
         slurm.run("sbatch", "--array=0-1%1", "--nodelist=n1", f"--wrap={script}")
         slurm.wait_until(lambda: not slurm.run("squeue", "--noheader"))
-    assert (folder / "ran").read_text().split() == ["trains", "a:0", "b:1", "a:0"]
+    assert (folder / "ran").read_text().split() == ["trains", "0", "0"]
 
 
 def test_plain_batch_script_trains_in_each_step_and_after_a_requeue(tmp_path_factory):

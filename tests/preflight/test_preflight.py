@@ -88,11 +88,36 @@ def test_driver_without_a_recovery_action_is_still_asked_for_remapped_rows(tmp_p
     assert check.run().text == "GPU 0: bad memory rows wait for a reset"
 
 
+@pytest.mark.parametrize(
+    ("retired", "rows", "text"),
+    [
+        ("[N/A]", "echo GPU-b, 0, 0; echo GPU-a, 0, 0", "2 GPUs (A100)"),
+        ("[N/A]", "echo GPU-b, 0, 1; echo GPU-a, 0, 0", "GPU 1: bad memory rows could not be remapped"),
+        ("Yes", "echo 'GPU-a, [N/A], [N/A]'", "GPU 0: bad memory pages wait for a reset"),
+        ("No", "echo 'ERROR: Option --query-remapped-rows is not recognized.'; exit 2", "2 GPUs (A100)"),
+        ("No", "echo GPU is lost; exit 15", "nvidia-smi: GPU is lost"),
+    ],
+)
+def test_driver_535_has_a_query_of_its_own_for_remapped_rows(tmp_path, retired, rows, text):
+    check = nvidia_smi(tmp_path, "")
+    (tmp_path / "nvidia-smi").write_text(
+        f"""#!/bin/sh
+        case "$1" in
+            --query-remapped-rows=gpu_uuid,remapped_rows.pending,remapped_rows.failure) {rows};;
+            *remapped*) echo 'Field "remapped_rows.pending" is not a valid field to query.'; exit 2;;
+            *retired_pages.pending,uuid) echo '0, A100, 41, 0, {retired}, GPU-a'; echo '1, A100, 41, 0, No, GPU-b';;
+            *) echo '0, A100, 41, 0'; echo '1, A100, 41, 0';;
+        esac
+        """
+    )
+    assert check.run().text == text
+
+
 def test_older_drivers_are_queried_for_fewer_fields(tmp_path: Path) -> None:
     program = tmp_path / "nvidia-smi"
     program.write_text(
         """#!/bin/sh
-        case "$1" in *remapped*) echo 'Field "remapped_rows.pending" is not a valid field to query.'; exit 2;; esac
+        case "$1" in *retired*) echo 'Field "retired_pages.pending" is not a valid field to query.'; exit 2;; esac
         echo '0, Tesla K80, 41, 7'
         """
     )

@@ -21,7 +21,6 @@ REJECTED = "exits with 1, because the job has succeeded with another text"
 NO_REASON = "exits with 1, because nothing shows that it belongs to the finished run"
 OLD_SUCCESS = "exits with 0, because it has the scheduler_job of the run"
 OLD_FAILURE = "exits with the old error"
-NOT_COMPARED = "exits with 0, because scheduler_job switches the comparison off"
 
 
 class Launch(NamedTuple):
@@ -65,8 +64,8 @@ TABLE = [
     (BY_HAND,         "failed",      OLD_FAILURE,    TRAINS),
     (SUBMITTED_AGAIN, "succeeded",   TRAINS,         TRAINS),
     (SUBMITTED_AGAIN, "failed",      TRAINS,         TRAINS),
-    (NAMED,           "succeeded",   OLD_SUCCESS,    NOT_COMPARED),
-    (NAMED,           "failed",      OLD_FAILURE,    OLD_FAILURE),
+    (NAMED,           "succeeded",   OLD_SUCCESS,    REJECTED),
+    (NAMED,           "failed",      OLD_FAILURE,    TRAINS),
     (LAUNCHES,        "paused",      TRAINS,         TRAINS),
 ]
 # fmt: on
@@ -96,7 +95,7 @@ def test_second_launch(on, launch, first, text):
     def start(number, work=""):
         variables, conf = LAUNCHES[launch]
         variables = {name: value.format(number) for name, value in variables.items()}
-        return on.start(work=work, ours=f"requeue_exit_code=75,{conf.format(number)}".rstrip(","), **variables)
+        return on.start(work=work, ours=conf.format(number), **variables)
 
     earlier = start(1, FIRST_WORK[first]).until_ran()
     if first == "paused":
@@ -114,7 +113,7 @@ def test_second_launch(on, launch, first, text):
     else:
         assert seen == (1 if result in {OLD_FAILURE, NO_REASON} else 0, [])
         assert second.said(r"(?s)has run nothing, because job \S+ ended at 2.* ago\).* another --rdzv-id")
-        assert result != NO_REASON or second.said(r"\Araftkv: (?!.*scheduler_job).*\n\Z")
+        assert result != NO_REASON or second.said(r"\Araftkv: .*scheduler_job.*\n\Z")
 
 
 def test_the_table_and_the_manual_have_every_scheduler():
@@ -124,24 +123,24 @@ def test_the_table_and_the_manual_have_every_scheduler():
         assert f"\n| {scheduler.name} | `{scheduler.variable}` |" in manual
 
 
-def test_text_counts_as_the_workers_start_and_a_spare_exits_with_0_whatever_its_text(on):
-    original = (on.folder / "train").read_text()
-    first = on.start("a", "--nnodes=2", "await queued")
+def test_text_counts_as_the_workers_start(on):
+    original, named = (on.folder / "train").read_text(), {"options": "--nnodes=2", "ours": "scheduler_job=7"}
+    first = on.start("a", work="await queued", **named)
     wait_until(lambda: on.job.status().ready, first)
     edit(on)
-    on.start("b", "--nnodes=2").until_ran()
+    on.start("b", **named).until_ran()
     first.until_ran()
     (on.folder / "original").write_text(original)
     (on.folder / "original").chmod(0o755)
     (on.folder / "original").replace(on.folder / "train")  # the shells go on reading the edited file
-    spare = on.start("c", "--nnodes=2", SKYPILOT_TASK_ID="other")
+    spare = on.start("c", **named)
     wait_until(lambda: on.job.status().spares, spare)
     on.touch("queued")
-    assert on.outcome() == "0/2 edited exit 0; 1/2 edited exit 0; exit 0"
+    assert on.outcome() == "0/2 edited exit 0; 1/2 edited exit 0; exit 1"
     assert spare.said("has run nothing")
-    for expected in ("another text of the script", "has run nothing"):
-        late = on.start("d", "--nnodes=2")
-        assert (late.wait(), late.said(expected)) == (1, [expected])
+    for code, expected in ((1, "another text of the script"), (0, "has run nothing")):
+        late = on.start("d", **named)
+        assert (late.wait(), late.said(expected)) == (code, [expected])
         edit(on)
 
 
@@ -239,6 +238,9 @@ def test_fatal_exit_counts_although_a_peer_has_failed_first_by_its_lost_connecti
     assert ({each.wait() for each in on.launchers}, on.job.world().round) == ({78}, 1)
 
 
-def test_requeue_code_cannot_be_fatal(on):
-    on.run(ours="fatal_exit_codes=75,requeue_exit_code=75")
-    assert on.launchers[0].said("choose different codes")
+@pytest.mark.parametrize(
+    ("ours", "text"), [("fatal_exit_codes=75", "choose different codes"), ("requeue_exit_code=0", "from 1 to 255")]
+)
+def test_requeue_code_can_be_neither_fatal_nor_0(on, ours, text):
+    on.run(ours=ours)
+    assert on.launchers[0].said(text)

@@ -66,17 +66,33 @@ def unequal_numbers_of_workers(on):
     on.start("b", "--nnodes=2 --nproc-per-node=2")
 
 
+def one_run(on):
+    """Only a standalone cluster needs it for nodes with different commands."""
+    return "scheduler_job=run" if on.backend == STANDING else ""
+
+
 @situation("0/2 trainer:0/1 exit 0; 1/2 reader:0/1 exit 0")
 def roles_with_scripts_of_their_own(on):
     work = "note $ROLE_NAME:$ROLE_RANK/$ROLE_WORLD_SIZE"
-    on.start("a", "--nnodes=2 --role=trainer", work)
-    on.start("b", "--nnodes=2 --role=reader", work, program="--no-python ./evaluate")
+    on.start("a", "--nnodes=2 --role=trainer", work, ours=one_run(on))
+    on.start("b", "--nnodes=2 --role=reader", work, program="--no-python ./evaluate", ours=one_run(on))
+
+
+@situation(TWO, standing="exit 1; exit 1", row="nodes with different scripts or arguments")
+def nodes_with_arguments_of_their_own(on):
+    for node in "ab":
+        on.start(node, "--nnodes=2", program=f"--no-python ./train {node}", ours="join_timeout=2" * (on.backend == STANDING))
 
 
 @situation(TWO)
 def node_rank_and_master_address_have_no_effect(on):
     for node, rank in (("a", 1), ("b", 0)):
-        on.start(node, f"--nnodes=2 --node_rank={rank} --master_addr=127.0.0.1", program=f"--no-python ./train --shard {rank}")
+        on.start(
+            node,
+            f"--nnodes=2 --node_rank={rank} --master_addr=127.0.0.1",
+            program=f"--no-python ./train --shard {rank}",
+            ours=one_run(on),
+        )
 
 
 @situation("0/2 v:0,1,0,2,0,3 exit 0; 1/2 v:0,1,1,2,0,3 exit 0")
@@ -207,12 +223,12 @@ def failure_after_another_node_has_finished(on):
     on.start("b", "--nnodes=2 --max-restarts=1")
 
 
-@situation("0/1 ready saved exit 1")
+@situation("0/1 ready saved exit 1", ours="0/1 ready saved exit 75", row="a signal ends torchrun")
 def sigterm_reaches_the_handler_of_the_script(on):
     on.start(work="trap 'note saved; exit 0' TERM; note ready; await never").until_ran(2).process.terminate()
 
 
-@situation("0/1 exit 1; 0/1 exit 0")
+@situation("0/1 exit 1; 0/1 exit 0", ours="0/1 exit 75; 0/1 exit 0", row="a signal ends torchrun")
 def same_command_after_ctrl_c(on):
     first = on.start(work="await never").until_ran()
     first.process.send_signal(signal.SIGINT)
@@ -220,14 +236,15 @@ def same_command_after_ctrl_c(on):
     on.run()
 
 
-@situation("0/1 exit 0", ours="0/1 0/1 exit 0", row="a node is suspended for longer than `ttl`")
+@situation("0/1 exit 0", ours="0/1 exit 75", row="a node is suspended for longer than `ttl`")
 def suspended_node(on):
     node = on.start(work="await resumed", ours="ttl=3").until_ran()
     os.kill(node.pid, signal.SIGSTOP)
     wait_until(lambda: on.backend == C10D or not on.job.status().token, node)
     os.kill(node.pid, signal.SIGCONT)
     if on.backend != C10D:
-        assert node.until_ran(2).said("(?s)round 1 has ended: .* died.*raise --rdzv-conf ttl")
+        node.wait()
+        assert node.said("(?s)round 1 has ended: .* died.*raise --rdzv-conf ttl")
     on.touch("resumed")
 
 
@@ -315,11 +332,11 @@ def same_command_after_a_failure(on):
     on.run()
 
 
-@situation("0/1 exit 0; exit 1")
+@situation("0/1 exit 0; exit 1", standing=TWICE, row="another command while the job runs")
 def another_script_while_the_first_runs(on):
     first = on.start(work="await queued").until_ran()
     second = on.start("b", program="--no-python ./evaluate", LOGLEVEL="INFO" if on.backend == C10D else "WARNING")
-    wait_until(lambda: second.said("Rendezvous'ing") if on.backend == C10D else on.job.status().spares, first)
+    wait_until(lambda: on.job.status().spares if on.backend == EMBEDDED else second.said("Rendezvous'ing|another run"), first)
     on.touch("queued")
 
 
@@ -354,10 +371,10 @@ def test_outcome_is_the_same_with_preloading(*, by, play, expected, row, backend
 # --- situations that c10d has no options for, or in which it waits for minutes
 
 
-@pytest.mark.parametrize(("nodes", "late"), [("1:2", "exit 0"), ("1", "0/1 exit 0")])
-def test_late_element_of_an_array_does_not_train_again_if_the_elements_are_nodes_of_one_run(on, nodes, late):
+@pytest.mark.parametrize(("ours", "late"), [("scheduler_job=array", "exit 0"), ("", "0/1 exit 0")])
+def test_late_element_of_an_array_does_not_train_again_if_the_elements_are_nodes_of_one_run(on, ours, late):
     for node, number in zip("ab", "12", strict=True):
-        on.run(node, f"--nnodes={nodes}", conf="last_call_timeout=0", SLURM_ARRAY_JOB_ID=on.id, SLURM_JOB_ID=number)
+        on.run(node, "--nnodes=1:2", conf="last_call_timeout=0", ours=ours, SLURM_ARRAY_JOB_ID=on.id, SLURM_JOB_ID=number)
     assert on.outcome() == f"0/1 exit 0; {late}"
 
 
@@ -374,7 +391,7 @@ def test_step_that_began_before_the_success_does_not_train_again(on):
     on.start("b", python=wrapper, SLURM_JOB_ID="7", SLURM_STEP_ID="1")
     on.run(SLURM_JOB_ID="7", SLURM_STEP_ID="0")
     on.touch("ended")
-    assert on.outcome() == "exit 0; 0/1 exit 0"
+    assert on.outcome() == "exit 1; 0/1 exit 0"
 
 
 def test_next_round_forms_if_one_of_unequal_nodes_freezes_after_it_has_joined(on):
@@ -440,9 +457,9 @@ def test_spare_with_another_script_does_not_inherit_the_checkpoints(on):
     first = on.start(program="saves.py")
     wait_until(lambda: on.job.status().step, first)
     spare = on.start("b")
-    wait_until(lambda: on.job.status().spares, spare)
+    wait_until(lambda: spare.said("waiting for another run"), spare)
     first.process.terminate()
-    assert on.outcome() == "exit 1; exit 1"
+    assert on.outcome() == "exit 75; exit 1"
     assert spare.said("has the checkpoints of saves.py")
 
 
@@ -477,7 +494,7 @@ def test_workers_save_although_the_signal_has_ended_the_reader_of_the_log(on):
         "    step = next(step for step in itertools.count(1) if time.sleep(0.02) or notice.stop_at(step))\n"
         "    client.job().announce(step, '/saved')"
     )
-    node = on.start(program="saves.py", ours="requeue_exit_code=75", python=("-m", "raftkv.preloaded", "piped.py"))
+    node = on.start(program="saves.py", python=("-m", "raftkv.preloaded", "piped.py"))
     wait_until(lambda: on.job.status().stoppable, node)
     node.process.terminate()
     assert (node.wait(), on.job.latest().shards[0].location) == (75, "/saved")

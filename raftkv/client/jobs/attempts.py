@@ -61,12 +61,7 @@ def slurm_attempt() -> pb.Attempt:
 
 async def step_began_after_end(calls: JobClient, job: str) -> bool:
     """Whether a job was closed before this step began. It compares two ages, so this node's clock may be wrong."""
-    return (await history_with_end(calls, job)).closed_seconds > _age_s("SLURM_STEP_ID")
-
-
-async def allocation_began_after_end(calls: JobClient, job: str) -> bool:
-    """Likewise for this job of Slurm. A later step does not descend from its first process, and so cannot know."""
-    return _number("SLURM_STEP_ID", 0) == 0 and (await history_with_end(calls, job)).closed_seconds > _age_s("SLURM_JOB_ID")
+    return (await history_with_end(calls, job)).closed_seconds > _step_age_s()
 
 
 async def history_with_end(calls: JobClient, job: str) -> pb.HistoryResponse:
@@ -107,9 +102,9 @@ def _number(variable: str, default: int) -> int:
     return int(text) if text.isdecimal() and int(text) < FIRST_SPECIAL_STEP else default
 
 
-def _age_s(variable: str) -> float:
-    """The age of this node's first process with the variable's value, which may be a script that has copied data for an hour."""
-    setting = os.fsencode(f"{variable}={os.environ.get(variable)}")
+def _step_age_s() -> float:
+    """The age of the step's first process on this node, which may be a script that has copied data for an hour."""
+    setting = os.fsencode(f"SLURM_STEP_ID={os.environ.get('SLURM_STEP_ID')}")
     process = Path("/proc/self")
     age_s = math.inf
     with suppress(OSError):

@@ -74,11 +74,14 @@ def _modules(text: str) -> list[str]:
     return names
 
 
-def _exit_codes(text: str) -> frozenset[int]:
-    codes = frozenset(int(each) for each in _split(text, ";"))
-    if not all(0 < code <= MAX_EXIT_CODE for code in codes):
+def _exit_code(text: str) -> int:
+    if not 0 < (code := int(text)) <= MAX_EXIT_CODE:
         raise ValueError
-    return codes
+    return code
+
+
+def _exit_codes(text: str) -> frozenset[int]:
+    return frozenset(map(_exit_code, _split(text, ";")))
 
 
 def _number(highest: int) -> ValueType:
@@ -100,6 +103,7 @@ MILLISECONDS = SECONDS._replace(parse=lambda text: round(_within(1000 * _seconds
 TTL = ValueType("time", "a whole number of seconds above 0, or a time with a unit, such as 5m", _ttl)
 COOL_DOWN = SECONDS._replace(parse=_cool_down)
 MODULES = ValueType("list", "names of modules, such as torch;torch._dynamo", _modules)
+EXIT_CODE = ValueType("number", f"a number from 1 to {MAX_EXIT_CODE}, because 0 means that the job has succeeded", _exit_code)
 EXIT_CODES = ValueType("list", f"numbers from 1 to {MAX_EXIT_CODE}, such as 2;78", _exit_codes)
 SEGMENTS = ValueType("list", "names with slashes between them", lambda text: _split(text, "/"))
 
@@ -144,14 +148,14 @@ NODE_OPTIONS: Mapping[str, Option] = {
     "node": Option(TEXT, "node name, unique in the job", unset="a new name"),
     "segments": Option(SEGMENTS, "network location, largest unit first: `rack1/switch3`"),
     "ttl": Option(TTL, "time without a keepalive after which the cluster counts a node as dead; JAX needs at least 2 seconds", "10s"),
-    "requeue_exit_code": Option(_number(MAX_EXIT_CODE), "[exit code](../training/schedulers.md#exit-codes) of a node that should be requeued", "0"),
+    "requeue_exit_code": Option(EXIT_CODE, "[exit code](../training/schedulers.md#exit-codes) of a node that should be requeued", "75"),
     "reopen": Option(FLAG, "[reopens](../training/run-again.md#after-a-failure) a job that failed before this node started", "false"),
 }
 """For all launchers."""
 
 TORCHRUN_OPTIONS: Mapping[str, Option] = {
     "machine": Option(TEXT, "name under which the whole machine is excluded; set it in containers", unset="the host's name"),
-    "scheduler_job": Option(TEXT, "the scheduler's job, which [tells two runs apart](runs.md#one-id-for-several-runs)", unset="from the scheduler's environment"),
+    "scheduler_job": Option(TEXT, "a name that all agents of [one run](runs.md#which-agents-are-one-run) share; a spare needs it to exit with 0"),
     "scheduler_attempt": Option(NUMBER, "how often the scheduler has restarted all nodes of its job; a higher number is a [later attempt](runs.md#later-attempts)", unset="from Slurm's environment, unless `scheduler_job` is set"),
     "rerun": Option(FLAG, "an agent that starts after the job has succeeded or failed [runs it again](runs.md#reruns), with its checkpoints", "false"),
     "fatal_exit_codes": Option(EXIT_CODES, "worker exit codes that [fail the job immediately](../training/schedulers.md#errors-that-a-restart-cannot-cure): `2;78`"),

@@ -1,7 +1,6 @@
 """Training jobs, for their nodes and their operators; docs/training/jobs.md is the guide."""
 
 import os
-import re
 import socket
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import suppress
@@ -48,11 +47,6 @@ def unique_node_name(host: str = "") -> str:
     Host and process id are not unique: containers with host networking share the host's name, and each may have process id 1.
     """
     return f"{host or socket.gethostname()}-{os.getpid()}-{os.urandom(4).hex()}"
-
-
-def is_unique_node_name(name: str, host: str) -> bool:
-    """Whether a name has the form of `unique_node_name(host)`, which is the same in all releases."""
-    return re.fullmatch(re.escape(host) + "-[0-9]+-[0-9a-f]{8}", name) is not None
 
 
 class Rendezvous:

@@ -48,7 +48,7 @@ def after_close(error: JobClosedError, reopen_option: str, name_option: str) -> 
 
 
 def requeue_exit_code(given: Mapping[str, Any], label: Callable[[str], str] = str) -> int:
-    """The exit code of a launcher after PreemptedError: the option `requeue_exit_code`, or 0. Raises ConfigError."""
+    """The exit code of a launcher after PreemptedError: the option `requeue_exit_code`. Raises ConfigError."""
     return int(Options(given, label)["requeue_exit_code"])
 
 

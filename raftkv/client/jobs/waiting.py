@@ -7,6 +7,7 @@ from ipaddress import ip_address
 
 from raftkv.client import Client, Participant, Round
 from raftkv.client.jobs.calls import HISTORY, LOOK
+from raftkv.client.jobs.participant import channel_of
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.errors import RaftKVError, RendezvousTimeoutError
 from raftkv.job_account import lacks_nodes, line_of, why_waiting
@@ -47,6 +48,8 @@ async def explained(joining: Awaitable[Round], client: Client, node: Participant
 
 
 async def _account(client: Client, node: Participant) -> list[str]:
+    if obstacle := channel_of(node).obstacle:
+        return [obstacle]
     try:  # the status that is pushed to a node does not follow the arrivals of others
         status = (await client.call(LOOK, pb.LookRequest(job=node.job, node=node.node), timeout=REQUEST_S)).standing
         history = await client.call(HISTORY, pb.HistoryRequest(job=node.job, brief=True), timeout=REQUEST_S)

@@ -4,7 +4,7 @@ event                            that backend                            here
 workers start                    they get a replicated store             torch's own, a new one in each round, on rank 0
 a round ends                     the next one forms                      without restarts, the job fails
 another node's worker fails it   the workers have shutdown_timeout       they go on, as under torch
-the job pauses                   exit code 0                             exit code 1
+the job pauses                   exit code 75                            exit code 1
 an agent is killed               so are its workers                      they go on until another world forms
 the master ends                  -                                       the other agents fail
 """
@@ -124,7 +124,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
     def __init__(self, handshake: Handshake, adoption: Adoption, resources: ExitStack) -> None:
         self._launch = launch = handshake.launch
         super().__init__(launch.on_raftkv(adoption.job, adoption.access.endpoints, adoption.slot), adoption.access)
-        self._exits = Exits(self._options, paused_code=1)
+        self._exits = Exits(self._options, launch.requeue_code)
         self._diagnosis.has_master_addr = True
         self._membership.preloading.kills_orphans = False
         self._handshake = handshake
@@ -135,7 +135,6 @@ class AdoptedRendezvous(RaftkvRendezvous):
         self._reaper: Reaper | None = None
         self._reapers = ReaperAddresses(handshake, adoption.access)
         self._restart_count = 0
-        self._has_started = False
         self._has_announced_failure = False
         self._master_has_ended = False
         self._watching: asyncio.Task[None] | None = None
@@ -165,12 +164,12 @@ class AdoptedRendezvous(RaftkvRendezvous):
                 self._reaper = self._attach_reaper(agent)
         if self._reaper is not None and not self._membership.has_left:
             self._reaper.start()
+        is_restart = self._has_started
         joined = super().next_rendezvous()
         if self._hooks is not None:
             self._hooks.kills_orphans = False
-        if self._has_started:
+        if is_restart:
             log_line("restarting the workers: the script runs from its top, and must load its own checkpoint")
-        self._has_started = True
         return RendezvousInfo(joined.store, joined.rank, joined.world_size, self._store_address)
 
     def num_nodes_waiting(self) -> int:

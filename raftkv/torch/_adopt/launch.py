@@ -17,7 +17,7 @@ from raftkv.client.jobs.signals import parse_signals
 from raftkv.errors import ConfigError
 from raftkv.preflight import parse_checks
 from raftkv.setting_text import clean_text
-from raftkv.torch._launch.rdzv_conf import BY_TORCH, CLOSE_MATCH, IGNORED_C10D_OPTIONS, TORCHS_TIMEOUT
+from raftkv.torch._launch.rdzv_conf import BY_TORCH, CLOSE_MATCH, IGNORED_C10D_OPTIONS, TORCHS_TIMEOUT, check_fatal_codes
 
 C10D_PORT = 29400
 C10D_READ_TIMEOUT_S = 60
@@ -60,8 +60,9 @@ class Launch:
         self.min_nodes: int = command.max_nodes if self.is_static else command.min_nodes
         self.min_nodes = min(self.min_nodes, options["shrink_to"] or self.min_nodes)
         self.settings = job_settings(self.min_nodes, self.max_nodes, self._given, label)
-        if options["requeue_exit_code"] in (options["fatal_exit_codes"] or ()):
-            raise ConfigError(f"{label('fatal_exit_codes')} has the requeue_exit_code: choose different codes")
+        self.requeue_code: int | None = options["requeue_exit_code"] if options.text("requeue_exit_code") else None
+        """None: the launch keeps torch's exit codes."""
+        check_fatal_codes(options["fatal_exit_codes"], self.requeue_code, label)
 
     @property
     def node_rank(self) -> int:

@@ -37,9 +37,9 @@ class Outcome(Enum):
     """The ends of an agent that torch does not know."""
 
     OTHERS_SUCCEEDED = auto()
-    """Its run has succeeded without it. After a RendezvousGracefulExitError, torchrun would fail for the lack of a result."""
+    """Its run has succeeded without it, and has done its work. After a RendezvousGracefulExitError, torchrun would fail for the lack of a result."""
     RAN_NOTHING = auto()
-    """The job has succeeded, and nothing shows that this agent belongs to that run."""
+    """The job has succeeded, and nothing shows that it has done this agent's work."""
     WORKERS_FAILED = auto()
     FATAL_CODE = auto()
     """A worker of the job has exited with one of fatal_exit_codes."""
@@ -48,6 +48,8 @@ class Outcome(Enum):
     SIGNALLED = auto()
     TOO_FEW_NODES = auto()
     """The workers need more nodes than the launch has requested at least, and those have not come."""
+    NO_RESTARTS = auto()
+    """The world has lost a node, and the workers may not start again."""
     UNKNOWN = auto()
     """The workers have exited with 0, and the cluster has not confirmed it."""
 
@@ -55,10 +57,9 @@ class Outcome(Enum):
 class Exits:
     """For one agent."""
 
-    def __init__(self, options: Options, *, paused_code: int = 0) -> None:
-        """`paused_code`: after a planned stop, unless requeue_exit_code is set."""
-        self._paused_code = paused_code
-        self._requeue_code: int = options["requeue_exit_code"]
+    def __init__(self, options: Options, requeue_code: int | None) -> None:
+        """`requeue_code` None: as under torch's own backends."""
+        self._requeue_code = requeue_code
         self._file = OutcomeFile(options["outcome_file"]) if options["outcome_file"] else None
         self.is_rejected = False
         """Whether the job's outcome is not that of this agent."""
@@ -70,9 +71,10 @@ class Exits:
             Outcome.RAN_NOTHING: 1,
             Outcome.WORKERS_FAILED: 1,
             Outcome.FATAL_CODE: fatal_code,
-            Outcome.PREEMPTED: self._requeue_code or self._paused_code,
-            Outcome.SIGNALLED: self._requeue_code or None,
-            Outcome.TOO_FEW_NODES: self._requeue_code or None,
+            Outcome.PREEMPTED: self._requeue_code or 1,
+            Outcome.SIGNALLED: self._requeue_code,
+            Outcome.TOO_FEW_NODES: self._requeue_code,
+            Outcome.NO_RESTARTS: self._requeue_code,
             Outcome.UNKNOWN: self._requeue_code or 1,
         }
         return codes[outcome] if under_torchrun() else None
@@ -95,12 +97,12 @@ class Exits:
             lines.append(f"raftkv: exit code {code} is one of the job's fatal_exit_codes, so no worker is restarted")
             self.exit(Outcome.FATAL_CODE, *lines, fatal_code=code)
 
-    def check_own_run(self, status: pb.JobStatus | None, event: str) -> None:
-        """Call it before a node that has waited exits with 0. Raises RendezvousClosedError."""
+    def check_own_run(self, status: pb.JobStatus | None) -> None:
+        """For a job that has succeeded. Raises RendezvousClosedError."""
         if status is not None and status.other_run:
             self.is_rejected = True
             text = (
-                f"job {status.job} {event} with another command or in another job of the scheduler, so this command has not run. "
+                f"job {status.job} has succeeded with another command or in another job of the scheduler, so this command has not run. "
                 f"Give this run an --rdzv-id of its own. {RERUN_ADVICE}"
             )
             raise without_traceback(RendezvousClosedError(text)) from None

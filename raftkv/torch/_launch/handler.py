@@ -31,13 +31,14 @@ from torch.distributed.elastic.rendezvous import (
 )
 
 from raftkv import errors
-from raftkv.client import Round
+from raftkv.client import Client, Round
 from raftkv.client.environment import Access
 from raftkv.client.jobs import settings
+from raftkv.client.jobs.admission import SCHEDULER_JOB, has_run_command
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.options import Options
 from raftkv.client.jobs.outbox import FINISH_TIMEOUT
-from raftkv.client.jobs.participant import Participant
+from raftkv.client.jobs.participant import Participant, channel_of
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.clock import SystemClock, unix_time
 from raftkv.errors import (
@@ -46,14 +47,15 @@ from raftkv.errors import (
     PreemptedError,
     RaftKVError,
 )
-from raftkv.job_account import has_run_nothing
+from raftkv.job_account import has_run_nothing, printable
 from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
+from raftkv.round_end.compat import end_of
+from raftkv.round_end.record import LOSSES
 from raftkv.torch._launch.agent import REPORT_S, AgentHooks, State
 from raftkv.torch._launch.diagnosis import Diagnosis
 from raftkv.torch._launch.exits import Exits, Outcome, translated
 from raftkv.torch._launch.failures import WorkerFailure
-from raftkv.torch._launch.late_nodes import belongs_to_run
 from raftkv.torch._launch.launcher import calling_agent, under_torchrun, without_traceback
 from raftkv.torch._launch.membership import Membership
 from raftkv.torch._launch.rdzv_conf import checked_access, label
@@ -63,6 +65,9 @@ from raftkv.torch.store import Store
 
 BACKEND = "raftkv"
 CLOCK = SystemClock()
+DEPARTURES = LOSSES | {pb.End.LEFT, pb.End.EXCLUDED}
+"""The ends of a round after which torch restarts workers even without --max-restarts."""
+SPARE_ADVICE = "A spare or late node exits with 0 if all nodes of its run have the same --rdzv-conf scheduler_job=NAME"
 
 
 def create_handler(parameters: RendezvousParameters) -> "RaftkvRendezvous":
@@ -88,9 +93,11 @@ class RaftkvRendezvous(RendezvousHandler):
         self._diagnosis = Diagnosis(host, options, max_nodes=parameters.max_nodes)
         self._store = RoundStore(parameters, access, host)
         self._membership = Membership(parameters, access, self._store, self._diagnosis)
-        self._exits = Exits(options)
+        self._exits = Exits(options, options["requeue_exit_code"])
         self._signals = NoticeSignals(options.text("notice_signals"))
         self._hooks: AgentHooks | None = None
+        self._has_started = False
+        """Whether this agent has started workers."""
         self._outer_error: BaseException | None = None
         """An exception that the caller was already handling when it joined, and that is therefore no failure of the job."""
 
@@ -133,6 +140,7 @@ class RaftkvRendezvous(RendezvousHandler):
         os.environ.update(self._workers_environment(world))
         address = self._store.address_in(world)
         membership.preloading.choose_command(keeps_workers=keeps_workers)
+        self._has_started = True
         return RendezvousInfo(server.store(), world.rank, world.world_size, address)
 
     def is_closed(self) -> bool:
@@ -208,6 +216,7 @@ class RaftkvRendezvous(RendezvousHandler):
         left_s = max(0.0, round(self._options["join_timeout"] - (CLOCK.now() - began), 1))  # the error message has this number
         failure = self._diagnosis.shared(participant, self._own_failure())
         self._diagnosis.explain_end(participant)
+        self._check_restart(participant)
         max_restarts = 0 if hooks is None else hooks.max_restarts
         joining = node.next_round(
             timeout=left_s,
@@ -230,11 +239,29 @@ class RaftkvRendezvous(RendezvousHandler):
         except PreemptedError as error:
             if hooks is not None and hooks.state is State.INTERRUPTED:
                 return membership.wait_for(participant.next_round(timeout=left_s), left_s)
-            if not self._options["requeue_exit_code"]:
-                self._exits.check_own_run(membership.status, "is paused")
             self._leave()
             self._exits.exit(Outcome.PREEMPTED, str(error))
             raise RendezvousClosedError(str(error)) from None
+
+    def _check_restart(self, participant: Participant) -> None:
+        """Without restarts, a job of a fixed size starts no worker twice after it has lost a node. The job stays open, because a
+        scheduler may be ending all nodes one after the other.
+        """
+        status, world, parameters = participant.status, participant.round, self._parameters
+        if self._hooks is None or not self._has_started or status is None or world is None:
+            return
+        if self._hooks.max_restarts or self._options["max_restarts"] or parameters.min_nodes < parameters.max_nodes:
+            return
+        if status.phase == pb.CLOSED or status.paused or status.preempted:
+            return
+        knows_end = status.round == world.number + 1
+        if knows_end and (status.planned_stop or end_of(status).kind not in DEPARTURES):
+            return
+        reason = printable(status.reason) if knows_end else "this node has lost its place in the job"
+        text = f"{reason}. The workers do not start again without --max-restarts: set it, or run the same command to resume"
+        self._leave()
+        self._exits.exit(Outcome.NO_RESTARTS, f"raftkv: {text}")
+        raise RendezvousClosedError(text)
 
     def _prepare_round(self, store: Store, world: Round, participant: Participant) -> bool:
         """Returns False if the round has ended meanwhile."""
@@ -260,17 +287,26 @@ class RaftkvRendezvous(RendezvousHandler):
         has_succeeded = error.outcome == "SUCCEEDED"
         advice = settings.after_close(error, label("reopen=true"), "--rdzv-id")
         if has_succeeded:
-            self._exits.check_own_run(participant.status, "has succeeded")
-        if participant.round is None:
-            needs_reason = has_succeeded and under_torchrun() and self._membership.members is None
-            if needs_reason and not agent.run(belongs_to_run(client, participant, self._parameters)):
+            self._exits.check_own_run(participant.status)
+        if not self._has_started:
+            text = has_run_nothing(error.job, agent.run(node.seconds_since_end()), unix_time())
+            if has_succeeded and under_torchrun() and (doubt := self._doubt_about_success(client, participant)):
                 self._exits.is_rejected = True
-                text = has_run_nothing(error.job, agent.run(node.seconds_since_end()) or None, unix_time())
-                self._exits.exit(Outcome.RAN_NOTHING, f"raftkv: {text}. {advice}")
-            log_line(has_run_nothing(error.job, agent.run(node.seconds_since_end()), unix_time()))
+                self._exits.exit(Outcome.RAN_NOTHING, f"raftkv: {text}. {doubt}. {advice}")
+            log_line(text)
         if has_succeeded:
             self._exits.exit(Outcome.OTHERS_SUCCEEDED, f"{error}. {advice}")
         raise RendezvousClosedError(f"{error}. {advice}") from None
+
+    def _doubt_about_success(self, client: Client, participant: Participant) -> str:
+        """For an agent that has run nothing: why it must not exit with 0; empty if it may. Raises RaftKVError."""
+        if not self._options.text(SCHEDULER_JOB):
+            return SPARE_ADVICE
+        agent = self._membership.joined()
+        comparing = has_run_command(client, channel_of(participant).join)
+        if agent.run(agent.value.node.unless_unreachable(comparing, self._options["join_timeout"])):
+            return ""
+        return "The cluster has no record that it has run this agent's command and script"
 
     async def _wait_for_outcome(self, node: NodeAgent) -> bool:
         return await node.finish(delay=self._options["success_delay"])

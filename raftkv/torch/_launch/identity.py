@@ -5,7 +5,7 @@
     script        the script's text                                                      likewise
 
 All are digests, because arguments can be long or secret. The later schedulers are no part of `command`, which must stay equal to
-that of stored runs.
+that of stored runs. While a job has nodes, raftkv.client.jobs.admission compares all three.
 """
 
 import os
@@ -36,20 +36,8 @@ class Scheduler(NamedTuple):
     variable: str
     pattern: str = ".+"
     """Matches the part of the value that has these properties, from its start."""
-    single_node_pattern: str = ""
-    """Replaces it if the job has at most one node."""
-    is_unique: bool = True
-    """False: repetitions of a submission keep the value, so only a different one shows anything."""
     is_above_slurm: bool = False
     """Whether it runs several submissions in one job of SCHEDULER_JOBS."""
-
-
-class Submission(NamedTuple):
-    """What one of SCHEDULERS shows of this launch."""
-
-    digest: str = ""
-    """JoinRequest.submission."""
-    is_unique: bool = False
 
 
 SCHEDULERS = (
@@ -58,44 +46,27 @@ SCHEDULERS = (
     Scheduler("PyTorchJob with a master", "PET_MASTER_ADDR", r".+-master-0\b"),
     Scheduler("PyTorchJob with an elastic policy", "PET_RDZV_ENDPOINT", r"[^,]+-worker-0(?=:\d+$)"),
     Scheduler("SkyPilot", "SKYPILOT_TASK_ID", is_above_slurm=True),
-    Scheduler("dstack", "DSTACK_RUN_ID", is_unique=False),  # as in each night of a `schedule`
-    Scheduler(
-        "AWS Batch", "AWS_BATCH_JOB_ID", "[^#:]+", "[^#]+"
-    ),  # `#` precedes the index of a node, and `:` that of an element
+    Scheduler("dstack", "DSTACK_RUN_ID"),
+    Scheduler("AWS Batch", "AWS_BATCH_JOB_ID", "[^#]+"),  # `#` precedes the index of a node
     Scheduler("Flux", "FLUX_JOB_ID"),
 )
 """The first one that matches counts. docs/reference/runs.md has the same table."""
 
 
-def scheduler_job_of(run_id: str, max_nodes: int) -> str:
-    """Each element of an array is a job of its own, unless the run is named after the array and is larger than the element."""
-    if array := _array_that_trains_together(run_id, max_nodes):
-        return array
+def scheduler_job() -> str:
+    """Empty under none of SCHEDULER_JOBS. Each element of an array is a job of its own."""
     job = next(filter(None, map(os.environ.get, SCHEDULER_JOBS)), "")
     index = os.environ.get("LSB_JOBINDEX")  # only LSF gives all elements the same id
     return f"{job}[{index}]" if index else job
 
 
-def is_whole_slurm_job(run_id: str, max_nodes: int) -> bool:
-    """Whether the run is that of one job of Slurm, so that a requeue starts all of its nodes again."""
-    return bool(os.environ.get("SLURM_JOB_ID")) and not _array_that_trains_together(run_id, max_nodes)
-
-
-def _array_that_trains_together(run_id: str, max_nodes: int) -> str:
-    array = os.environ.get("SLURM_ARRAY_JOB_ID") or os.environ.get("LSB_JOBID")
-    if array and array in run_id and int(os.environ.get("SLURM_JOB_NUM_NODES") or 1) < max_nodes:
-        return array
-    return ""
-
-
-def submission(max_nodes: int, scheduler_job: str = "") -> Submission:
-    """Empty under none of SCHEDULERS. `scheduler_job`: from `scheduler_job_of`."""
+def submission() -> str:
+    """JoinRequest.submission; empty under none of SCHEDULERS."""
     for scheduler in SCHEDULERS:
-        pattern = scheduler.single_node_pattern if max_nodes == 1 else ""
-        found = re.match(pattern or scheduler.pattern, os.environ.get(scheduler.variable, ""))
-        if found and (scheduler.is_above_slurm or not scheduler_job):
-            return Submission(_digest(found[0], size=8), scheduler.is_unique)
-    return Submission()
+        found = re.match(scheduler.pattern, os.environ.get(scheduler.variable, ""))
+        if found and (scheduler.is_above_slurm or not scheduler_job()):
+            return _digest(found[0], size=8)
+    return ""
 
 
 class Program(NamedTuple):
@@ -111,11 +82,24 @@ class Program(NamedTuple):
         """JoinRequest.program."""
         return Path(self.target).name
 
-    def command(self, scheduler_job: str, nodes: str) -> str:
-        """JoinRequest.command."""
-        words = [scheduler_job, self.name, nodes, str(Path(self.target).absolute()), *self.arguments[:MAX_ARGUMENTS]]
+    @property
+    def _path(self) -> str:
+        return str(Path(self.target).absolute())
+
+    def command(self, job: str, nodes: str) -> str:
+        """JoinRequest.command. `job`: the scheduler's."""
+        words = [job, self.name, nodes, self._path, *self.arguments[:MAX_ARGUMENTS]]
         words.append("\0".join(self.arguments[MAX_ARGUMENTS:]))
         return " ".join(_digest(word, size=4) for word in words)
+
+    def run(self, script: str) -> dict[str, str]:
+        """For Admission, without the option scheduler_job. `script`: JoinRequest.script."""
+        return {
+            "the scheduler's id": f"{scheduler_job()} {submission()}",
+            "the script's path": self._path,
+            "the script's text": script,
+            "the arguments": "\0".join(self.arguments),
+        }
 
     def script(self) -> str:
         """JoinRequest.script, as the file is now; empty if there is no text to read. Blocks."""

@@ -1,7 +1,7 @@
 """Options of `torchrun --rdzv-conf name=value,...`. torch passes them on unchecked, as texts."""
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from difflib import get_close_matches
 from typing import Any
 
@@ -46,8 +46,7 @@ def checked_access(parameters: RendezvousParameters) -> Access:
     options = Options(parameters.config, label)
     for name in (*NODE_OPTIONS, *TORCHRUN_OPTIONS):
         _ = options[name]  # an invalid value fails before anything is sent
-    if options["requeue_exit_code"] in (options["fatal_exit_codes"] or ()):
-        raise ConfigError(f"{label('fatal_exit_codes')} has the requeue_exit_code: choose different codes")
+    check_fatal_codes(options["fatal_exit_codes"], options["requeue_exit_code"], label)
     if parameters.endpoint.endswith(":0") and parameters.min_nodes == 1 and options["embed"]:
         port, peer_port = free_ports()  # no other job can find these members, so this one needs no id
         parameters.endpoint = f"{parameters.endpoint.removesuffix(':0')}:{port}"
@@ -64,6 +63,12 @@ def checked_access(parameters: RendezvousParameters) -> Access:
     access = _access(parameters)
     parse_endpoints(access.endpoints, tls=access.tls is not None)
     return access
+
+
+def check_fatal_codes(codes: frozenset[int] | None, requeue_code: int | None, named: Callable[[str], str]) -> None:
+    """Raises ConfigError if a scheduler could not distinguish them. `named`: as `label`."""
+    if requeue_code in (codes or ()):
+        raise ConfigError(f"{named('fatal_exit_codes')} has the requeue_exit_code, {requeue_code}: choose different codes")
 
 
 def job_settings(parameters: RendezvousParameters) -> pb.JobSettings:

@@ -355,11 +355,11 @@ MUTANTS = (
     ),
     _one(
         "J39",
-        "a node that has reported the success counts as late at its next launch",
-        "raftkv.client.jobs.worlds",
-        "is_late_node",
-        "(join.address if join.temporary_name else join.node) in nodes",
-        "False",
+        "an agent enters a job beside those of another run",
+        "raftkv.client.jobs.admission",
+        "Admission.enter",
+        "txn(alone,",
+        "txn(alone[:1],",
     ),
     _one(
         "J40", "the success of a node counts for the next round, too", ROUNDS, "Rounds.form", "self._drop_successes()", "pass"

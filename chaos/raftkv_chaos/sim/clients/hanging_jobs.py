@@ -1,6 +1,6 @@
 """Short jobs in which one rank hangs, and launches after their end. One program has all nodes of a job, so it knows the truth.
 
-    a world forms -> a rank hangs, and another gives up -> all send readings and join again -> they succeed -> a further launch
+    a world forms -> a rank hangs, and another gives up -> all send readings and join again -> they succeed -> two more runs start at once
 
 In some jobs a node succeeds before its round restarts.
 A fault may end a job at any point. The program then begins the next one.
@@ -10,9 +10,9 @@ import asyncio
 from collections.abc import Awaitable, Iterable, Sequence
 from contextlib import AsyncExitStack, suppress
 
+from raftkv.client.jobs.admission import Admission
 from raftkv.client.jobs.participant import Participant, channel_of
 from raftkv.client.jobs.rendezvous import Rendezvous
-from raftkv.client.jobs.worlds import is_late_node
 from raftkv.clock import unix_time
 from raftkv.errors import JobClosedError, RaftKVError
 from raftkv.pb import rendezvous as pb
@@ -26,7 +26,7 @@ DELAYS_S = (0.0, 0.0, 0.05, 0.3)
 
 
 class HangingJobs(Program):
-    """Checks that no round counts for a node that has only waited, and that only a late node gets a job's success."""
+    """Checks that no round counts for a node that has only waited, and that no world has nodes of two runs."""
 
     kind = "hanging job"
 
@@ -48,7 +48,7 @@ class HangingJobs(Program):
                 await _all(node.succeed() for node in nodes)
                 await stack.aclose()
                 if (await job.status()).outcome == pb.SUCCEEDED:
-                    await self._launch_again(job, settings)
+                    await self._launch_again(job)
 
     async def _hang(self, job: Rendezvous, nodes: Sequence[Participant]) -> None:
         stuck, impatient = self.rng.sample(nodes, 2)
@@ -114,17 +114,26 @@ class HangingJobs(Program):
             following.cancel()
             await asyncio.gather(following, return_exceptions=True)
 
-    async def _launch_again(self, job: Rendezvous, settings: pb.JobSettings) -> None:
-        name, has_identity = self.rng.choice(("n0", "newcomer")), self.rng.random() < 0.3
-        await asyncio.sleep(self.rng.choice(DELAYS_S))
-        async with job.participant(name, settings, ttl=TTL_S, workers=1) as node:
-            with suppress(JobClosedError):
-                world = await node.next_round()
-                raise ViolationError("training: a round after the success", f"{name} of {job.job} gets {world}")
-            is_late = await is_late_node(job, channel_of(node).join, settings.max_nodes, has_identity=has_identity)
-        self.cluster.injected["launch after a success"] += 1
-        if is_late != (name == "newcomer" and (has_identity or settings.min_nodes < settings.max_nodes)):
-            raise ViolationError("training: late node", f"{name} of {job.job} counts as late: {is_late}")
+    async def _launch_again(self, job: Rendezvous) -> None:
+        """The first letter of a node's name is its run."""
+
+        async def launch(name: str) -> None:
+            await asyncio.sleep(self.rng.choice(DELAYS_S))
+            settings = pb.JobSettings(min_nodes=2, max_nodes=2)
+            async with job.participant(name, settings, ttl=TTL_S, workers=1, command=name[0]) as node:
+                channel_of(node).admission = Admission(
+                    self.client, f"/agents/{job.job}/".encode(), job.job, name, {"run": name[0]}
+                )
+                world = await job.world((await node.next_round()).number)
+                self.cluster.injected["launch after a success"] += 1
+                if len({each.node[0] for each in world.nodes}) > 1:
+                    raise ViolationError("training: a world of two runs", f"{job.job}: {[each.node for each in world.nodes]}")
+                await node.succeed()
+                with suppress(JobClosedError):
+                    await node.round_over()
+
+        await job.remove()
+        await _all(map(launch, ("a0", "b0", "a1", "b1")))
 
 
 async def _all(calls: Iterable[Awaitable[object]]) -> None:

@@ -318,7 +318,7 @@ def test_every_setting_is_an_option_of_launchers():
     assert {field.name for field, _ in settings.ListFields()} == set(pb.JobSettings.DESCRIPTOR.fields_by_name)
     assert (settings.hang_factor, settings.hang_factor_thousandths) == (3, 2500)
     assert job_settings(1, 1, {"save_timeout": " 2m ", "rank_order": "Natural"}).save_timeout_ms == 120_000
-    assert (requeue_exit_code({}), requeue_exit_code({"requeue_exit_code": 75})) == (0, 75)
+    assert (requeue_exit_code({}), requeue_exit_code({"requeue_exit_code": 3})) == (75, 3)
 
 
 @pytest.mark.parametrize("text", ["-1", "soon", "nan", "9" * 30])
