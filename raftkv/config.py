@@ -250,6 +250,11 @@ class ServerConfig:
         "", "Comma-separated host names. A member's certificate must be valid for one of them."
     )
     peer_crl_file: Path | None = _option(None, "Revocation lists of the authorities in --peer-trusted-ca-file, PEM or DER.")
+    peer_always_tls: bool = _option(
+        False,
+        "Connect to members with TLS even if their peer URLs begin with http://. If all members restart with it and listen at "
+        "https://, their stored URLs can stay.",
+    )
     peer_auto_tls: bool = _option(
         False, "Encrypt connections between members with self-signed certificates, which do not authenticate."
     )
@@ -570,6 +575,7 @@ class ServerConfig:
             min_version=self.tls_min_version,
             max_version=self.tls_max_version,
             ciphers=parse_words(self.cipher_suites),
+            always=bool(flags) and self.peer_always_tls,
             flags=flags,
         )
 

@@ -46,6 +46,12 @@ def pytest_configure(config):
         raise pytest.UsageError(f"{raftkv.__file__} is the {raftkv.build()} build")
 
 
+@pytest.fixture(autouse=True)
+def _own_configuration(tmp_path_factory):
+    """Embedded jobs keep the user's secret there. Another test's would make the command line probe its endpoints."""
+    os.environ["XDG_CONFIG_HOME"] = str(tmp_path_factory.getbasetemp() / "configuration" / os.urandom(8).hex())
+
+
 @pytest.fixture(scope="session", autouse="COVERAGE_RUN" in os.environ)
 def _nodes_report_their_coverage():
     """Tests end their nodes with SIGKILL, which would lose what coverage.py has measured in them."""

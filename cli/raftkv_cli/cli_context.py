@@ -3,6 +3,7 @@
 The client takes a tenth of a second to import, so modules import it only when a command contacts the cluster, not for --help.
 """
 
+import os
 import shutil
 import sys
 from collections.abc import Callable, Coroutine
@@ -48,13 +49,19 @@ class CliContext:
             dial_timeout=settings.dial_timeout,
             user=user,
             password=password,
-            tls=_tls_config(settings) if settings.wants_tls() else None,
+            tls=self.tls(),
             wait_for_ready=lasting,  # a user at a terminal should see at once that no endpoint listens
         )
 
+    def tls(self) -> "TLSConfig | None":
+        """None: endpoints without https:// use plain text."""
+        return _tls_config(self.settings) if self.settings.wants_tls() else _tls_of_own_job(self.settings)
+
     def tls_context(self) -> "SSLContext":
         """The TLS context for HTTP requests that do not go through the client."""
-        context = _tls_config(self.settings).context()
+        tls = self.tls() or _tls_config(self.settings)
+        context = tls.context()
+        context.check_hostname &= tls.server_name is None  # the authority of a user's secret serves only that user
         context.set_alpn_protocols(["http/1.1"])
         return context
 
@@ -112,6 +119,20 @@ def _tls_config(settings: GlobalSettings) -> "TLSConfig":
         "key_file": settings.key or None,
     }
     return TLSConfig(**files, verify=not settings.insecure_skip_tls_verify)
+
+
+@cache
+def _tls_of_own_job(settings: GlobalSettings) -> "TLSConfig | None":
+    """Sends nothing unless this user has run an embedded or adopted job."""
+    from raftkv.client.environment import secret_files
+    from raftkv.client.transport.endpoint import parse_endpoints
+
+    file = next(filter(os.path.isfile, secret_files()), None)
+    if file is None or settings.user or "://" in settings.endpoints:
+        return None
+    from raftkv_cli.embedded_jobs import tls_for_job
+
+    return tls_for_job(parse_endpoints(settings.endpoint_list()), file, settings.dial_timeout)
 
 
 @cache

@@ -18,7 +18,7 @@ class HttpResponse(NamedTuple):
 
 def http_url(cli: CliContext, endpoint: str) -> str:
     """Returns the URL of an endpoint, with the scheme that the client would use. Raises ConfigError."""
-    parsed = parse_endpoint(endpoint, tls=cli.settings.wants_tls())
+    parsed = parse_endpoint(endpoint, tls=cli.tls() is not None)
     return f"{'https' if parsed.tls else 'http'}://{parsed}"
 
 

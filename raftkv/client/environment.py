@@ -134,6 +134,18 @@ def tls_from(ca_file: str, cert_file: str, key_file: str) -> TLSConfig | None:
     return TLSConfig(ca_file=ca_file or None, cert_file=cert_file or None, key_file=key_file or None)
 
 
+def embed_folder_name() -> str:
+    """Of the user's folder for embedded members."""
+    return f"raftkv-embed-{os.getuid()}"
+
+
+def secret_files(directory: str = "") -> tuple[str, str]:
+    """Where the user's secret for embedded members is: in the home, or else on this host. `directory`: the option embed_dir."""
+    configuration = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")  # noqa: PTH111   # pathlib loads slowly
+    parent = directory.removesuffix(f"/{embed_folder_name()}") or os.environ.get("TMPDIR") or "/tmp"  # noqa: S108 (its owner is checked)
+    return f"{configuration}/raftkv/embed-secret", f"{parent}/{embed_folder_name()}/embed-secret"
+
+
 # --- start-up
 
 ATTEMPT_TIMEOUT_S = 3.0

@@ -14,6 +14,7 @@ The members inside a training job:
     run.py                the keys by which nodes and keepers agree on the start and the end of a run
     checkpoint_list.py    the file that carries the job's checkpoints from one run to the next
     settings.py           the options
+    user_secret.py        the file with the default secret
 
 A member is always a process of its own, so nothing here imports the server.
 """

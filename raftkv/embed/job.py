@@ -29,10 +29,10 @@ from raftkv.clock import SystemClock
 from raftkv.embed.census import Census
 from raftkv.embed.keeper import POLL_S, WAKE, Folder, is_locked, keep_fresh, lock, start_keeper
 from raftkv.embed.key_folder import key_folder
-from raftkv.embed.member import is_loopback
 from raftkv.embed.run import Runs, RunState
-from raftkv.embed.secret import certificates_from
-from raftkv.embed.settings import OPTIONS, SECRET, EmbedSettings, embed_settings
+from raftkv.embed.secret import SECRET, probe
+from raftkv.embed.settings import OPTIONS, EmbedSettings, embed_settings
+from raftkv.embed.user_secret import make_private, other_secret
 from raftkv.errors import ConfigError, DeadlineExceededError, JobInUseError, RaftKVError
 from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
@@ -40,6 +40,7 @@ from raftkv.pb import rendezvous as pb
 TTL_S = 15
 DISCONNECT_GRACE_S = 3.0
 ATTEMPT_S = 3.0
+PROBE_S = 1.0
 BEGIN_S = 60.0
 LOCAL_POLL_S = 0.025
 """For the start and the end of this host's members, which each launch waits for."""
@@ -71,7 +72,7 @@ class JobMembers:
         self._key_folder: Path | None = None
         if settings.secret:
             self._key_folder = self._stack.enter_context(key_folder(Path(settings.directory)))
-            tls = certificates_from(settings.secret, settings.cluster, self._hosts, self._key_folder)
+            tls = settings.certificates(settings.cluster, self._hosts, self._key_folder)
         self.access = Access(",".join(settings.endpoints), tls=tls)
         """For the node's clients and workers."""
         self._folders: dict[str, Folder] = {}
@@ -106,6 +107,8 @@ class JobMembers:
                 if not (error.retryable or isinstance(error, DeadlineExceededError)):
                     raise
                 reason = f"{error}. {self._without_quorum()}"
+            if reason and (mismatch := await self._secret_mismatch()):
+                self._print(reason := mismatch)  # it goes on waiting, so that the other hosts find its member, too
             waited_s = CLOCK.now() - began
             if reason and waited_s > min(hint_s, timeout_s):
                 reason = ". ".join(filter(None, [reason, await endpoint_problems(self._runs.client)]))
@@ -223,6 +226,19 @@ class JobMembers:
         self._describe(entered, first=not state.run)
         return ""
 
+    async def _secret_mismatch(self) -> str:
+        """The problem and its remedy if a member has another secret; otherwise empty. Raises ConfigError for one without TLS."""
+        if not self._settings.secret or (tls := self.access.tls) is None:
+            return ""
+        addresses = parse_endpoints(self._settings.endpoints)
+        found = await asyncio.gather(*(asyncio.to_thread(probe, each, tls, PROBE_S) for each in addresses))
+        if "plain" in found:
+            raise ConfigError(
+                f"another cluster runs at {addresses[found.index('plain')].authority}, without TLS. Give each job ports of its own, "
+                f"and all nodes of a job the same {SECRET}. To use that cluster, leave out `embed`"
+            )
+        return other_secret(addresses[found.index("untrusted")].authority, self._hosts[0]) if "untrusted" in found else ""
+
     async def _wait_for_own_members(self) -> None:
         """A host that trains again then also counts for the quorum, so the next one may be taken away."""
         deadline = CLOCK.now() + BEGIN_S
@@ -254,8 +270,6 @@ class JobMembers:
     def _describe(self, state: RunState, *, first: bool) -> None:
         if first and state.history == state.run and not self._settings.checkpoint_list:
             self._print(f"job {self._settings.job} starts its own cluster, with new members and an empty list of checkpoints")
-        if self._folders and self.access.tls is None and not all(map(is_loopback, self._hosts)):
-            self._print(f"every host that reaches {', '.join(self._folders)} can read and change this job: set {SECRET}")
         if self._folders and len(self._hosts) == 2:
             self._print("two members survive the loss of neither: name three hosts")
 
@@ -422,14 +436,3 @@ def is_this_host(host: str) -> bool:
             if probe.getsockname()[0] == address[0]:
                 return True
     return False
-
-
-def make_private(directory: Path) -> None:
-    """Another user could have created a folder with this name in /tmp, and could then replace the members' files."""
-    try:
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        owner = directory.stat().st_uid
-    except OSError as error:
-        raise ConfigError(f"cannot create {directory} for the members: {error.strerror}") from None
-    if owner not in {0, os.getuid()} or not os.access(directory, os.W_OK):
-        raise ConfigError(f"{directory} belongs to another user: choose another folder for the members")

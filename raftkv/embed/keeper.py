@@ -28,11 +28,12 @@ from dataclasses import asdict
 from pathlib import Path
 
 from raftkv.client import Client
-from raftkv.client.transport.endpoint import parse_endpoint
+from raftkv.client.transport.endpoint import parse_endpoint, parse_endpoints
 from raftkv.clock import SystemClock
 from raftkv.embed.checkpoint_list import CheckpointList
 from raftkv.embed.member import Member, listening_everywhere
 from raftkv.embed.run import Runs, RunState
+from raftkv.embed.secret import OPEN
 from raftkv.embed.settings import EmbedSettings
 from raftkv.errors import ConfigError, RaftKVError
 from raftkv.file_times import REFRESH_S
@@ -151,6 +152,12 @@ class KeptMember(Member):
         exits, self._exits = self._exits, 0
         return exits
 
+    def keep_plain_peer_urls(self) -> None:
+        """With TLS: gives the members the peer URLs that they would have without it, because those are stored in their data."""
+        names = ("initial-cluster", "initial-advertise-peer-urls")
+        plain = {name: self.flags[name].replace("https://", "http://") for name in names}
+        self.flags = {**self.flags, **plain, "peer-always-tls": "true"}
+
     def _new_reconciler(self, retired: set[str]) -> None:
         """The endpoints of a job's cluster never change."""
 
@@ -168,17 +175,23 @@ class Keeper:
         if len(settings.endpoints) == 1 and settings.peer_port is None:  # it never gets a peer, so the URL only names it
             scheme = "https" if settings.secret or settings.certificate else "http"
             options["listen-peer-urls"] = f"{scheme}://127.0.0.1:0"
+        tls = settings.tls
+        if settings.secret:
+            hosts = [each.host for each in parse_endpoints(settings.endpoints)]
+            tls = settings.certificates(settings.cluster, hosts, self._folder.path / "tls")
         self._member = KeptMember(
             endpoint,
             settings.endpoints,
             data_dir=self._folder.path,
             cluster=settings.cluster,
-            secret=settings.secret or None,
-            tls=settings.tls,
+            secret=OPEN if tls is None else None,
+            tls=tls,
             peer_port=settings.peer_port,
             options=options,
             form_with_majority=True,
         )
+        if settings.has_user_secret:
+            self._member.keep_plain_peer_urls()
         self._views = {
             each: Runs(Client(each, tls=self._member.tls, timeout=CALL_S, wait_for_ready=False), settings)
             for each in settings.endpoints

@@ -21,7 +21,7 @@ from raftkv.client.transport.endpoint import MAX_PORT, ServerAddress, parse_endp
 from raftkv.clock import SystemClock
 from raftkv.embed.process import SERVE, IsolatedProcess, Process, as_flags, command_line, member_flags
 from raftkv.embed.reconciler import Reconciler, write_endpoints
-from raftkv.embed.secret import certificates_from, check_secret
+from raftkv.embed.secret import OPEN, certificates_from, check_secret
 from raftkv.errors import ConfigError, DeadlineExceededError, NotAllowedError, ProcessEndedError, RaftKVError
 
 RESTART_S = 1.0
@@ -47,7 +47,8 @@ class Member:
         endpoints: Those of all members, in any order; None: this is the only one.
         data_dir: A folder on a local disk, for the data and the log. It is kept.
         cluster: The name of the cluster. Members with different names never mix.
-        secret: A text that all members share. Only those that have it can connect, and traffic is encrypted.
+        secret: A text that all members share. Only those that have it can connect, and traffic is encrypted. "none": any host
+            can connect. Beyond loopback, a member needs this argument or `tls`.
         tls: Instead of `secret`: the authority and a member's certificate, as `raftkv cert` creates them.
         peer_port: The port for other members, the same on all hosts; None: the one after each member's own.
         options: Further flags of `raftkv serve`, such as `{"quota-backend-bytes": "8GiB"}`.
@@ -74,12 +75,18 @@ class Member:
         form_with_majority: bool = False,
     ) -> None:
         require("rocksdict", "raftkv.embed")
+        is_open, secret = secret == OPEN, None if secret == OPEN else secret
         secure = secret is not None or tls is not None
         own = parse_endpoint(endpoint, tls=secure)
         members = parse_endpoints(endpoint if endpoints is None else endpoints, tls=secure)
         if own not in members:
             raise ConfigError(f"endpoint {own} is not one of the endpoints {', '.join(map(str, members))}")
         check_members(members, peer_port, secure=secure)
+        if not (secure or is_open or is_loopback(own.host)):
+            raise ConfigError(
+                f"every host could read and change the data at {own}: give all members of a new cluster the same `secret`. "
+                f'To keep the ports open, or the data of a cluster without TLS, pass secret="{OPEN}"'
+            )
         if not re.fullmatch(r"[\w.-]+", cluster):
             raise ConfigError(f"cluster {cluster!r}: write a name of letters, digits, dots and hyphens")
         self.data_dir = Path(data_dir).expanduser().absolute()

@@ -4,25 +4,24 @@ import hashlib
 import os
 import re
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from raftkv import require
 from raftkv.client import TLSConfig
-from raftkv.client.environment import Access
+from raftkv.client.environment import Access, embed_folder_name
 from raftkv.client.jobs.options import EMBED_OPTIONS, Options
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.embed.member import check_certificate, check_members
-from raftkv.embed.secret import check_secret
+from raftkv.embed.secret import OPEN, SECRET, certificates_from, check_secret
+from raftkv.embed.user_secret import user_secret
 from raftkv.errors import ConfigError
 from raftkv.file_times import refresh, refresh_tree
-from raftkv.setting_text import has_stray_joiner, misplaced_data
+from raftkv.setting_text import clean_text, has_stray_joiner, misplaced_data
 
 OPTIONS = tuple(EMBED_OPTIONS)
-SECRET = "RAFTKV_EMBED_SECRET"  # noqa: S105 (its name)
-"""Only a variable, because all users of a machine can read a command line."""
 MAX_MEMBERS = 7
 
 
@@ -40,6 +39,8 @@ class EmbedSettings:
     start_timeout_s: float | None = None
     """None: as long as the node would wait for a round."""
     secret: str = field(default="", repr=False)
+    has_user_secret: bool = False
+    """Whether `secret` is the default. The cluster then has the name and the peer URLs of one without TLS, and so opens its data."""
     certificate: tuple[str, ...] = ()
     """The files of the authority, the certificate and its key; empty: none."""
     forwarded: bool = False
@@ -48,7 +49,8 @@ class EmbedSettings:
     @property
     def cluster(self) -> str:
         """The name of the job's cluster. Members and nodes that would compute another one are kept apart."""
-        identity = repr((self.job, self.endpoints, self.peer_port, bool(self.secret or self.certificate)))
+        has_tls = bool(self.secret or self.certificate) and not self.has_user_secret
+        identity = repr((self.job, self.endpoints, self.peer_port, has_tls))
         readable = re.sub(r"[^A-Za-z0-9_-]", "_", self.job)[:40]
         return f"{readable}-{hashlib.sha256(identity.encode(errors='replace')).hexdigest()[:12]}"
 
@@ -60,6 +62,10 @@ class EmbedSettings:
         ca_file, cert_file, key_file = self.certificate
         return TLSConfig(ca_file=ca_file, cert_file=cert_file, key_file=key_file)
 
+    def certificates(self, cluster: str, hosts: Sequence[str], folder: Path) -> TLSConfig:
+        """As `certificates_from`, for `secret`."""
+        return certificates_from(self.secret, None if self.has_user_secret else cluster, hosts, folder)
+
     def folder(self, endpoint: str) -> Path:
         """The folder of one member."""
         return Path(self.directory) / f"{self.cluster}-{self.endpoints.index(endpoint) + 1}"
@@ -67,12 +73,8 @@ class EmbedSettings:
     def refresh_times(self, folder: Path) -> None:
         """Of one of the job's folders, and of `directory` itself unless that is the user's. Blocks."""
         refresh_tree(folder)
-        if Path(self.directory).name == _default_name():
+        if Path(self.directory).name == embed_folder_name():
             refresh(Path(self.directory))
-
-
-def _default_name() -> str:
-    return f"raftkv-embed-{os.getuid()}"
 
 
 def embed_settings(job: str, access: Access, given: Mapping[str, Any], label: Callable[[str], str]) -> EmbedSettings | None:
@@ -84,7 +86,8 @@ def embed_settings(job: str, access: Access, given: Mapping[str, Any], label: Ca
         return None
     require("rocksdict", label("embed"))
     secret = _secret(access, label)
-    secure = bool(secret or access.tls)
+    has_user_secret = SECRET not in os.environ and access.tls is None
+    secure = bool(secret or access.tls) or has_user_secret
     members = parse_endpoints(access.endpoints, tls=secure)
     if len(members) > MAX_MEMBERS:
         raise ConfigError(f"{label('embed')}: {len(members)} endpoints would run as many members: name three of the hosts")
@@ -96,24 +99,26 @@ def embed_settings(job: str, access: Access, given: Mapping[str, Any], label: Ca
         path = _absolute(options.text(name))
         if (problem := misplaced_data(path)) and not Path(path).exists():
             raise ConfigError(f"{label(name)}: {problem}")
+    directory = _absolute(options.text("embed_dir")) or str(Path(tempfile.gettempdir()) / embed_folder_name())
     return EmbedSettings(
         job=job,
         endpoints=tuple(sorted(each.authority for each in members)),
-        directory=_absolute(options.text("embed_dir")) or str(Path(tempfile.gettempdir()) / _default_name()),
+        directory=directory,
         peer_port=port,
         checkpoint_list=_absolute(options.text("embed_checkpoint_list")),
         interval_s=options["embed_checkpoint_list_interval"],
         start_timeout_s=options["embed_start_timeout"],
-        secret=secret,
+        secret=user_secret(Path(directory)) if has_user_secret else secret,
+        has_user_secret=has_user_secret,
         certificate=() if tls is None else tuple(_absolute(str(each)) for each in (tls.ca_file, tls.cert_file, tls.key_file)),
     )
 
 
 def _secret(access: Access, label: Callable[[str], str]) -> str:
     if access.user:
-        raise ConfigError(f"{label('embed')}: these members have no users: unset the user, and protect them with {SECRET}")
+        raise ConfigError(f"{label('embed')}: these members have no users, because a secret protects them: unset the user")
     check_certificate(access.tls)
-    if SECRET not in os.environ:
+    if clean_text(os.environ.get(SECRET, OPEN)).lower() == OPEN:
         return ""
     check_secret(os.environ[SECRET], SECRET)  # also an empty one, which is a secret that a script has failed to read
     if access.tls is not None:

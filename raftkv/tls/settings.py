@@ -52,6 +52,8 @@ class TLSSettings:
     """Empty: the newest."""
     ciphers: tuple[str, ...] = ()
     """IANA's names of the suites; empty: all of CIPHERS. They select suites for TLS 1.2, those of TLS 1.3 are always offered."""
+    always: bool = False
+    """Outgoing connections use TLS even for http:// URLs."""
     flags: str = ""
     """The prefix of the flags' names in error texts: empty, or `peer-`."""
 

@@ -19,13 +19,15 @@ from raftkv.embed.job import is_this_host
 from raftkv.embed.keeper import Folder, Keeper, lock
 from raftkv.embed.key_folder import key_folder
 from raftkv.embed.process import RAFTKV
-from raftkv.embed.settings import SECRET, embed_settings
+from raftkv.embed.secret import SECRET
+from raftkv.embed.settings import embed_settings
 from raftkv.errors import ConfigError
 from raftkv.membership import SILENT_S
 from raftkv.pb.rendezvous import JobSettings
 from raftkv.testing import Cluster
 from raftkv.testing.ports import Ports
 from tests.embed.leftovers import kill_all, processes_with, until
+from tests.embed.user_tls import user_tls
 from tests.harness.preloaded import run_raftkv
 
 pytestmark = pytest.mark.timeout(600)
@@ -99,7 +101,7 @@ def test_node_that_was_excluded_takes_part_in_the_next_run_on_kept_data(job):
     node = job.start("a", 1)
     send("join", node)
     send("announce 10", node)
-    with BlockingClient(job.endpoints) as client:
+    with BlockingClient(job.endpoints, tls=user_tls(job.folder / "tls")) as client:
         client.rendezvous("job").exclude("a")
     node.kill()
     until(lambda: not processes_with(job.members))
@@ -170,7 +172,7 @@ def test_member_with_the_data_of_an_earlier_run_starts_anew(job):
     (job.folder / "stale").rename(stale / "data")
     assert send("join", job.start()) == ["[(13, '/13'), (12, '/12'), (11, '/11')]"]
     for endpoint in job.endpoints.split(","):
-        with BlockingClient(endpoint, timeout=60) as client:
+        with BlockingClient(endpoint, tls=user_tls(job.folder / "tls"), timeout=60) as client:
             assert client.rendezvous("job").latest().step == 13
 
 
@@ -196,7 +198,7 @@ def test_run_that_takes_the_list_over_fails_the_earlier_one(job):
     until(lambda: checkpoint_list.read(job.folder / "list.json", "job").checkpoints)
     job.move(1)
     assert send("join", job.start(**options)) == ["[(10, '/10')]"]
-    with BlockingClient(endpoints, timeout=60) as client:
+    with BlockingClient(endpoints, tls=user_tls(job.folder / "tls"), timeout=60) as client:
         until(lambda: "another run has taken over" in client.rendezvous("job").status().reason)
 
 
@@ -258,7 +260,6 @@ def test_cluster_depends_on_job_and_endpoints_but_not_on_their_order():
         (Access("a:1,a:2"), {}, "needs port 2"),
         (Access("localhost:1,b:1,c:1"), {}, "cannot reach a loopback address"),
         (Access("0.0.0.0:1"), {}, "write the name or address"),
-        (Access("https://a:1"), {}, "need a secret or certificates"),
         (Access(",".join(f"h{n}" for n in range(8))), {}, "name three"),
         (Access(user="root"), {}, "have no users"),
         (Access(), {"embed_checkpoint_list": "s3://bucket/list"}, "a path of the file system"),
@@ -289,8 +290,9 @@ def test_folder_of_a_member_that_belongs_to_another_user_is_not_used(tmp_path, m
 
 
 @pytest.mark.slow
-def test_member_that_was_silent_for_long_keeps_its_data(tmp_path):
+def test_member_that_was_silent_for_long_keeps_its_data(tmp_path, monkeypatch):
     """The others respond again a moment before it does, as after a pause of all hosts."""
+    monkeypatch.setenv(SECRET, "none")
 
     async def wake_up():
         keeper = Keeper(settings, settings.endpoints[0])
@@ -336,7 +338,7 @@ def test_pause_of_all_members_loses_nothing(job, keepers_too):
     job.move(3)
     node = job.start()
     assert send("join", node) == ["[]"]
-    with BlockingClient(job.endpoints, timeout=120) as client:
+    with BlockingClient(job.endpoints, tls=user_tls(job.folder / "tls"), timeout=120) as client:
         client.put("key", "value")
         before = client.members().members
         paused = processes_with(job.members) if keepers_too else members_of(job)
@@ -347,7 +349,7 @@ def test_pause_of_all_members_loses_nothing(job, keepers_too):
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGCONT)
         for endpoint in job.endpoints.split(","):
-            with BlockingClient(endpoint, timeout=120) as one:
+            with BlockingClient(endpoint, tls=user_tls(job.folder / "tls"), timeout=120) as one:
                 assert one.get("key").value == b"value"
         assert [each.ID for each in client.members().members] == [each.ID for each in before]
 
@@ -398,5 +400,5 @@ def test_key_that_a_crash_has_left_is_deleted_but_not_one_in_use(tmp_path):
 @pytest.mark.slow
 def test_node_keeps_no_lease_of_a_lock_that_it_would_have_to_revoke_after_its_members_have_ended(job):
     assert send("join", job.start(embed_checkpoint_list=job.folder / "list.json")) == ["[]"]
-    with BlockingClient(job.endpoints) as client:
+    with BlockingClient(job.endpoints, tls=user_tls(job.folder / "tls")) as client:
         assert len(client.leases().leases) == 2, "one in the run, and one in the job"

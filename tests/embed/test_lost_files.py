@@ -13,6 +13,7 @@ from raftkv.embed import Member
 from raftkv.preloaded.server import PreloadedServer
 from tests.embed.leftovers import processes_with, until
 from tests.embed.test_job import job, send  # noqa: F401
+from tests.embed.user_tls import user_tls
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -27,13 +28,13 @@ def test_a_member_whose_folder_is_deleted_reports_that(job):  # noqa: F811
 def test_a_member_of_a_job_returns_after_a_rollback(job):  # noqa: F811
     job.move(3)
     assert send("join", job.start()) == ["[]"]
-    with BlockingClient(job.endpoints, timeout=120) as client:
+    with BlockingClient(job.endpoints, tls=user_tls(job.folder / "tls"), timeout=120) as client:
         statuses = {each: client.status(each) for each in job.endpoints.split(",")}
     endpoint = next(each for each, status in statuses.items() if status.leader != status.header.member_id)
     commands = {pid: Path(f"/proc/{pid}/cmdline").read_text() for pid in processes_with(job.members)}
     ((pid, command),) = [each for each in commands.items() if f"--name={endpoint}@" in each[1]]
     (data,) = [each for each in job.members.glob("*/data") if str(each) in command]
-    with BlockingClient(endpoint, timeout=300) as client:
+    with BlockingClient(endpoint, tls=user_tls(job.folder / "tls"), timeout=300) as client:
         client.put("key", "old")
         os.kill(pid, signal.SIGSTOP)
         shutil.copytree(data, job.folder / "copy", ignore=shutil.ignore_patterns("SYNCED*"))

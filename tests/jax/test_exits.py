@@ -25,7 +25,7 @@ def cluster(tmp_path_factory):
     ("end", "code", "result"),
     [
         ("sys.exit(1)", 1, "SystemExit: 1"),
-        ("from absl import app\napp.run(lambda _: None)", 0, "succeeded"),
+        ("sys.exit(print())", 0, "succeeded"),
         ("try: sys.exit(1)\nexcept SystemExit as error: print(error.code)", 0, "succeeded"),
         ("raise SystemExit(3)", 3, "unknown"),
         ("raftkv.jax.succeed()\nraise SystemExit", 0, "succeeded"),

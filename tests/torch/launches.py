@@ -9,6 +9,7 @@ from pathlib import Path
 from raftkv.client import BlockingClient
 from raftkv.preloaded.server import worker_behind
 from raftkv.testing.ports import Ports
+from tests.embed.user_tls import user_tls
 from tests.torch.agents import PATIENCE_S, Agent, agents, descendants, wait_until
 
 C10D, STANDING, EMBEDDED = BACKENDS = ("c10d", "standing", "embedded")
@@ -69,8 +70,9 @@ class Launches(ExitStack):
         ports = self.enter_context(Ports())
         self.endpoint = endpoints if backend == STANDING else f"127.0.0.1:{ports.take()}"
         self._peer_port = ports.take()
+        tls = user_tls(folder / "tls") if backend == EMBEDDED else None
         self.job = (
-            self.enter_context(BlockingClient(self.endpoint, timeout=PATIENCE_S)).rendezvous(self.id)
+            self.enter_context(BlockingClient(self.endpoint, tls=tls, timeout=PATIENCE_S)).rendezvous(self.id)
             if backend != C10D
             else None
         )

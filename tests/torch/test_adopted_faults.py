@@ -219,14 +219,16 @@ def test_launch_runs_as_before_if_one_node_lacks_the_variable(unchanged, form, w
 
 @exhaustive
 @both_backends
-@pytest.mark.parametrize("obstacle", ["port", "another secret", "one secret"])
+@pytest.mark.parametrize("obstacle", ["port", "another secret", "one secret", "another home"])
 def test_launch_runs_as_before_if_a_node_cannot_use_the_member(unchanged, form, obstacle):
     port = unchanged.ports.take()
     secrets = {"port": [{}, {}], "another secret": [SECRET, dict.fromkeys(SECRET, 16 * "x")], "one secret": [SECRET, {}]}
+    secrets["another home"] = [{}, {"XDG_CONFIG_HOME": str(unchanged.folder / "home")}]
     with socket.create_server(("127.0.0.1", port if obstacle == "port" else 0)):
         both = [unchanged.start(form, rank, f"port={port}", **secrets[obstacle][rank]) for rank in range(2)]
         assert outcome(both) == SUCCESS
-    assert all(each.said(f"declined.*{'SECRET' if obstacle == 'one secret' else port}") for each in both)
+    cause = {"one secret": "SECRET", "another home": "another secret.*`scp "}.get(obstacle, port)
+    assert all(each.said(f"declined.*{cause}") for each in both)
     unchanged.check_clean()
 
 
@@ -304,7 +306,7 @@ def test_requested_timeout_also_ends_the_node_that_hangs(unchanged):
 
 
 @exhaustive
-@pytest.mark.parametrize("secret", [{}, SECRET], ids=["plain", "secret"])
+@pytest.mark.parametrize("secret", [{}, SECRET], ids=["default", "secret"])
 def test_own_client_of_a_script_keeps_its_cluster_and_only_its_job_is_on_the_member(unchanged, endpoints, secret):
     Path(unchanged.folder, "own.py").write_text(OWN_CLIENT)
     node = unchanged.start("--standalone", 0, program=f"own.py {endpoints}", **secret)

@@ -72,7 +72,7 @@ def test_static_launch_keeps_its_ranks_and_its_fixed_address_through_a_restart(u
         (seen,) = node.results()
         expected = {"RANK": str(rank), "MASTER_PORT": str(unchanged.port), "TORCHELASTIC_RUN_ID": "none", "RAFTKV_ADOPT": None}
         assert seen == seen | expected | {"total": 3}
-        assert [len(node.said(each)) for each in ("adopted this static launch.*RAFTKV_EMBED_SECRET", RESTART)] == [1, 1]
+        assert [len(node.said(each)) for each in ("adopted this static launch", RESTART)] == [1, 1]
         assert node.said("rank 1 on .*, SIGKILL")
     unchanged.check_clean()
 

@@ -146,7 +146,7 @@ def test_agent_that_comes_when_its_job_has_ended_gets_the_outcome(endpoints: str
     arguments += ["--rdzv-conf", "last_call_timeout=0,scheduler_job=7", "--no-python", "false"]
     torchrun = Agent("late", arguments, folder=tmp_path, environment={})
     with agents(torchrun):
-        assert torchrun.wait() == 0, "a launcher such as Slurm must not count it as failed"
+        assert torchrun.wait() == 1, "the job has not run this command"
     assert torchrun.said(re.escape(outcome))
     closed = agent(endpoints, "stopped")
     closed.next_rendezvous()

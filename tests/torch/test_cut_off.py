@@ -58,7 +58,7 @@ def test_outage_timeout_kills_the_workers_and_the_agent_gives_up_after_join_time
     (tmp_path / "train.sh").write_text("trap 'echo saves' TERM; echo pid $$.; while :; do sleep 0.1; done")
     with RaftkvCluster(tmp_path / "cluster") as cluster:
         conf = "ttl=2,outage_timeout=1,join_timeout=4"
-        agent = torchrun("a", cluster.endpoints[0], tmp_path, conf, "--no-python", "sh", "train.sh")
+        agent = torchrun("a", cluster.endpoints[0], tmp_path, conf, "--max-restarts=1", "--no-python", "sh", "train.sh")
         with agents(agent):
             wait_until(lambda: agent.said(r"pid \d+\."), agent)
             cluster.nodes[0].kill()

@@ -89,7 +89,7 @@ def test_spare_outwaits_its_timeout_and_replaces_a_killed_agent_whose_workers_en
     wait_until(lambda: all(map(has_ended, started)), spare)
     runs(job, spare, 1)
     spare.process.terminate()
-    assert spare.wait() == 1
+    assert spare.wait() == 75
     assert spare.said("have not stopped within 1 s: raise --rdzv-conf shutdown_timeout")
 
 

@@ -20,7 +20,7 @@ def cluster(tmp_path):
 
 
 def launch(name, cluster, folder, *, step_s):
-    options = ["--nnodes=1", "--max-restarts=0", "--rdzv-backend=raftkv", f"--rdzv-endpoint={cluster.endpoints[0]}"]
+    options = ["--nnodes=1", "--max-restarts=1", "--rdzv-backend=raftkv", f"--rdzv-endpoint={cluster.endpoints[0]}"]
     program = [str(PROGRAM), str(folder / "saved"), "1000", str(step_s)]
     return Agent(name, [*options, "--rdzv-id=job", *program], folder=folder, environment={})
 

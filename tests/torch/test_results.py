@@ -49,7 +49,7 @@ def test_sigterm_to_the_agent_of_a_plain_script_leaves_the_job_open_for_the_requ
     with agents(first):
         wait_until(lambda: first.said("training"), first)
         first.process.terminate()
-        assert (first.wait(), first.said("saved")) == (1, ["saved"])
+        assert (first.wait(), first.said("saved")) == (75, ["saved"])
     assert job.status().phase != pb.CLOSED
     (tmp_path / "finish").touch()
     requeued = Agent("requeued", arguments, folder=tmp_path, environment={})

@@ -103,7 +103,7 @@ def test_plain_script_has_the_time_for_saving_and_no_more(endpoints, tmp_path):
     with agents(agent):
         wait_until(lambda: agent.said("trains"), agent)
         agent.process.terminate()
-        assert agent.process.wait(25) == 1, "torch alone waits for 30 s"
+        assert agent.process.wait(25) == 75, "torch alone waits for 30 s"
         assert agent.said("forcefully exiting")
         assert agent.said(r"trains with 0\.5")
 
@@ -126,7 +126,7 @@ def test_signal_during_the_start_of_the_workers_leaves_none_behind(endpoints, tm
     script.write_text(f"echo $$ >> {tmp_path}/pids\n[ $LOCAL_RANK = 0 ] && kill $PPID\nexec sleep 600\n")
     agent = torchrun(endpoints, "early", tmp_path, "ttl=30", "--nproc-per-node=48", "--no-python", "sh", str(script))
     with agents(agent):
-        assert agent.wait() == 1
+        assert agent.wait() == 75
     assert agent.said("got signal: 15")
     started = [int(pid) for pid in (tmp_path / "pids").read_text().split()]
     left = [pid for pid in started if Path("/proc", str(pid), "cwd").exists()]

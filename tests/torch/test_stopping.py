@@ -32,7 +32,7 @@ def test_sigterm_of_one_worker_stops_all_workers_of_all_nodes_after_the_same_ste
         wait_until(lambda: job.steps().workers == 4, made[0])
         assert [worker.rank for worker in job.steps().each] == [0, 1, 2, 3]
         os.kill(int(made[1].said(r"pid (\d+) is")[0]), signal.SIGTERM)
-        assert made[1].wait() == 0
+        assert made[1].wait() == 75
         wait_until(lambda: job.look().phase == pb.GATHERING, made[0])
         stopped = [step for each in made for step in each.said(r"rank \d stopped after step (\d+)")]
         assert (len(stopped), len(set(stopped))) == (4, 1)

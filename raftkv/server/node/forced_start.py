@@ -5,10 +5,8 @@ starts the member without the flag.
 """
 
 import asyncio
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from ssl import SSLContext
 
 import structlog
 
@@ -44,7 +42,7 @@ async def force_once(engine: Engine, config: ServerConfig, identity: Identity) -
     members.load()
     others = [member for member in members.by_id.values() if identity.node_id != member.ID]
     settings = ensure_certificate(config.peer_tls, config)
-    tls = ClientTLS(settings).context if settings else None
+    tls = ClientTLS(settings) if settings else None
     urls = await asyncio.gather(*(_running_at(member, identity, tls, response_timeout_s(config)) for member in others))
     if running := ", ".join(filter(None, urls)):
         refusal = _refusal(f"the cluster still runs at {running}", mark)
@@ -71,7 +69,7 @@ def _refusal(reason: str, mark: Path) -> ConfigError:
     )
 
 
-async def _running_at(member: Member, own: Identity, tls: Callable[[], SSLContext] | None, timeout_s: float) -> str:
+async def _running_at(member: Member, own: Identity, tls: ClientTLS | None, timeout_s: float) -> str:
     """The URL at which a node with data of this cluster responds, or ""."""
     for url in member.peerURLs:
         with suppress(OSError, ValueError, EOFError, PeerError):  # TimeoutError is an OSError

@@ -8,8 +8,7 @@ As in etcd, a member has run if the others know its client URLs (server/etcdserv
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from ssl import SSLContext
+from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import NamedTuple
 
 import structlog
@@ -126,7 +125,7 @@ async def find_existing_cluster(
             for url in listening_urls(config.listen_peer_urls, "listen-peer-urls"):
                 with listening_on(url, "listen-peer-urls", config.peer_tls):
                     await peers.listen(url.host, url.port, UnstartedNode(first_members), secure=url.scheme == "https")
-            survey = _ClusterSurvey(config, identity, ClientTLS(tls).context if tls else None)
+            survey = _ClusterSurvey(config, identity, ClientTLS(tls) if tls else None)
             return await survey.run()
         finally:
             await peers.close()
@@ -146,7 +145,7 @@ def _has_set_data_aside(config: ServerConfig) -> bool:
 class _ClusterSurvey:
     """Queries all other members of --initial-cluster until their responses decide."""
 
-    def __init__(self, config: ServerConfig, identity: Identity, tls: Callable[[], SSLContext] | None) -> None:
+    def __init__(self, config: ServerConfig, identity: Identity, tls: ClientTLS | None) -> None:
         self._identity = identity
         self._tls = tls
         self._timeout_s = response_timeout_s(config)

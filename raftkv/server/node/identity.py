@@ -117,13 +117,13 @@ async def check_peers(config: ServerConfig, others: Iterable[Member]) -> None:
     """Raises ConfigError beside a member that is too old. Call it before the replica starts, which could stop such a member."""
     settings = ensure_certificate(config.peer_tls, config)
     urls = [member.peerURLs[0] for member in others if member.peerURLs]
-    await check_versions(urls, ClientTLS(settings).context if settings else None, config.election_timeout / 1000)
+    await check_versions(urls, ClientTLS(settings) if settings else None, config.election_timeout / 1000)
 
 
 async def join(engine: Engine, config: ServerConfig) -> Identity:
     """Joins the cluster of --initial-cluster as the member that was added for this node."""
     settings = ensure_certificate(config.peer_tls, config)
-    tls = ClientTLS(settings).context if settings else None
+    tls = ClientTLS(settings) if settings else None
     mine = [str(url) for url in config.peer_urls]
     others = [url for urls in config.members.values() for url in urls if url not in mine]
 

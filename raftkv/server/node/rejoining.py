@@ -92,7 +92,7 @@ async def confirmed_members(config: ServerConfig) -> list[Sequence[Member]]:
     async def request(url: str) -> Sequence[Member]:
         try:
             async with asyncio.timeout(CONFIRM_S):
-                hello, members = await fetch_members(url, ClientTLS(settings).context if settings else None)
+                hello, members = await fetch_members(url, ClientTLS(settings) if settings else None)
             async with _client(config, [each for each in members if hello.source == each.ID]) as client:
                 return (await client.members(timeout=CONFIRM_S)).members
         except (OSError, EOFError, RaftKVError) as error:  # TimeoutError is an OSError
@@ -109,6 +109,8 @@ def _client(config: ServerConfig, members: Sequence[Member]) -> Client:
     endpoints = [url for member in members if not mine & set(member.peerURLs) for url in member.clientURLs]
     if not endpoints:
         raise ConfigError("--initial-cluster-state auto: no member of the cluster has client URLs")
+    if config.peer_always_tls:  # a member that has not started since has its earlier URLs
+        endpoints = [url.replace("http://", "https://") for url in endpoints]
     tls = None
     if all(url.startswith("https://") for url in endpoints):
         tls = TLSConfig(

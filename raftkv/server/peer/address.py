@@ -3,6 +3,7 @@
 from typing import NamedTuple
 
 from raftkv.errors import PeerError
+from raftkv.tls import ClientTLS
 from raftkv.tls.names import is_host
 
 
@@ -26,3 +27,7 @@ class Address(NamedTuple):
         if not is_host(host) or not port.isascii() or not port.isdecimal():
             raise PeerError(f"{url!r} is not a valid peer URL: change it with `raftkv member update`, or remove the member")
         return cls(host, int(port), bool(colon) and scheme == "https")
+
+    def uses_tls(self, tls: ClientTLS | None) -> bool:
+        """For a node with these settings."""
+        return self.secure or (tls is not None and tls.settings.always)

@@ -38,7 +38,7 @@ class Dialler:
     async def connect(self, url: str, protocol: asyncio.Protocol) -> asyncio.Transport:
         """Connects `protocol` to the member at a URL, and checks the member's certificate."""
         address = Address.of(url)
-        context = self._context(url) if address.secure else None
+        context = self._context(url) if address.uses_tls(self._tls) else None
         try:
             transport = await connect(address, context, protocol)
         except Exception as error:  # resolvers, sockets and OpenSSL raise more than OSError

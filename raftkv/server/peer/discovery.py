@@ -10,7 +10,6 @@ Members may lag or not have started yet, so the node retries for a while.
 """
 
 import asyncio
-import ssl
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -25,6 +24,7 @@ from raftkv.server.peer.address import Address
 from raftkv.server.peer.dialling import connect, open_streams
 from raftkv.server.peer.framing import pack
 from raftkv.server.peer.greeting import PROTOCOL, read_frame, read_welcome, version_refusal
+from raftkv.tls import ClientTLS
 
 ANSWER_TIMEOUT_S = 5.0
 ROUNDS = 10
@@ -44,7 +44,7 @@ class DiscoveredCluster:
 
 
 async def discover_cluster(
-    urls: Sequence[str], tls: Callable[[], ssl.SSLContext] | None, choose: Callable[[Sequence[Member]], Member]
+    urls: Sequence[str], tls: ClientTLS | None, choose: Callable[[Sequence[Member]], Member]
 ) -> DiscoveredCluster:
     """Retries until a member returns a cluster in which `choose` finds the joining node.
 
@@ -67,7 +67,7 @@ async def discover_cluster(
     raise refusal or ConfigError(f"--initial-cluster: no member responds: {silence}")
 
 
-async def fetch_members(url: str, tls: Callable[[], ssl.SSLContext] | None) -> tuple[pb.Hello, list[Member]]:
+async def fetch_members(url: str, tls: ClientTLS | None) -> tuple[pb.Hello, list[Member]]:
     """The Hello of the node at a peer URL, and the members that it knows.
 
     Raises:
@@ -75,7 +75,7 @@ async def fetch_members(url: str, tls: Callable[[], ssl.SSLContext] | None) -> t
         ConfigError: its version is too old.
     """
     address = Address.of(url)
-    context = tls() if tls is not None and address.secure else None
+    context = tls.context() if tls is not None and address.uses_tls(tls) else None
     reader, writer = await open_streams(partial(connect, address, context))
     try:
         hello, members, _ = await request_members(reader, writer)
@@ -86,7 +86,7 @@ async def fetch_members(url: str, tls: Callable[[], ssl.SSLContext] | None) -> t
     return hello, members
 
 
-async def check_versions(urls: Sequence[str], tls: Callable[[], ssl.SSLContext] | None, timeout_s: float) -> None:
+async def check_versions(urls: Sequence[str], tls: ClientTLS | None, timeout_s: float) -> None:
     """Raises ConfigError if a node that responds in time is too old. One that responds later is rejected when it connects."""
 
     async def check(url: str) -> None:

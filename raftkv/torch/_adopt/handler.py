@@ -35,14 +35,14 @@ from raftkv._stops.reaper import Reaper, ReaperOptions
 from raftkv._stops.shared_writes import SharedWrites
 from raftkv._torch_version import ADOPT
 from raftkv.client import Client, Round
-from raftkv.client.environment import Access
+from raftkv.client.environment import Access, secret_files
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.attempts import process_identity
 from raftkv.client.jobs.participant import DEFAULT_TTL_S, Participant, channel_of
 from raftkv.client.jobs.worker import ADOPTING_AGENT, JOB_NAMING, adopted_environment
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.client.transport.endpoint import parse_endpoint
-from raftkv.embed.settings import SECRET
+from raftkv.embed.secret import SECRET
 from raftkv.errors import ClientClosedError, ConfigError, JobClosedError, RaftKVError, RoundOverError
 from raftkv.job_account import printable
 from raftkv.log_line import log_line
@@ -421,12 +421,12 @@ async def _fail_job(client: Client, participant: Participant, reason: str) -> No
 def _announcement(launch: Launch, adoption: Adoption) -> str:
     restarts = f"restarts={launch.restarts}" if launch.restarts else "no restarts"
     text = f"adopted this {launch.command.backend} launch (experimental; {restarts}). "
-    if launch.max_nodes > 1 and adoption.access.tls is None:
-        text += f"WARNING: every host that reaches its member can read and change the job: set {SECRET}. "
     return f"{text}Inspect it with: {_inspection(adoption.access, adoption.job)}"
 
 
 def _inspection(access: Access, job: str) -> str:
+    if SECRET not in os.environ and Path(secret_files()[0]).exists():  # the command line finds it
+        access = Access(access.endpoints)
     flags = [f"--{name.removeprefix('RAFTKV_').lower()}={value}" for name, value in access.environment().items()]
     return shlex.join(["raftkv", *flags, "job", "show", job])
 

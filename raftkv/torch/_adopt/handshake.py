@@ -29,7 +29,7 @@ from raftkv._torch_version import ADOPT
 from raftkv.client.environment import Access
 from raftkv.client.jobs.waiting import FIRST_S
 from raftkv.clock import SystemClock
-from raftkv.embed.settings import SECRET
+from raftkv.embed.secret import SECRET
 from raftkv.errors import RaftKVError
 from raftkv.log_line import log_line
 from raftkv.torch._adopt.launch import Launch
