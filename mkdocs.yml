@@ -61,7 +61,6 @@ nav:
       - Try raftkv on an unchanged launch script: training/adopt.md
       - Migrate from the c10d or static rendezvous backend: training/from-c10d.md
       - Train without a separate cluster: training/embedded.md
-      - Rerun, resume or reopen a job: training/run-again.md
       - Multi-node training on Slurm: training/slurm.md
       - Distributed training on Kubernetes and Kubeflow: training/kubernetes.md
       - Accelerate, submitit and other launchers: training/launchers.md
@@ -126,7 +125,7 @@ nav:
   - Training reference:
       - Job options (--rdzv-conf): reference/job-options.md
       - Job lifecycle, restarts and timeouts: reference/job-rules.md
-      - Reruns and reusing a rendezvous id: reference/runs.md
+      - Reruns, exit codes and reusing a rendezvous id: reference/runs.md
       - Adopted launches (RAFTKV_ADOPT): reference/adoption.md
       - Root cause analysis of failures and hangs: reference/diagnosis.md
       - Resuming training from a checkpoint: reference/resuming.md

@@ -149,7 +149,7 @@ NODE_OPTIONS: Mapping[str, Option] = {
     "segments": Option(SEGMENTS, "network location, largest unit first: `rack1/switch3`"),
     "ttl": Option(TTL, "time without a keepalive after which the cluster counts a node as dead; JAX needs at least 2 seconds", "10s"),
     "requeue_exit_code": Option(EXIT_CODE, "[exit code](../training/schedulers.md#exit-codes) of a node that should be requeued", "75"),
-    "reopen": Option(FLAG, "[reopens](../training/run-again.md#after-a-failure) a job that failed before this node started", "false"),
+    "reopen": Option(FLAG, "[reopens](runs.md) a job that failed before this node started", "false"),
 }
 """For all launchers."""
 
