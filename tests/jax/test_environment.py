@@ -144,7 +144,7 @@ def test_all_values_for_jax_are_of_one_round(settings: Callable[..., dict[str, s
     job = raftkv.jax.node()
     assert job.round is not None
     raftkv.jax.succeed()
-    other.close(None)
+    other.close("")
     with BlockingClient(settings("a")["RAFTKV_ENDPOINTS"], timeout=20) as client:
         (standing,) = [found for found in client.jobs() if found.job == settings("a")["RAFTKV_JOB"]]
         assert standing.outcome == SUCCEEDED
@@ -163,7 +163,7 @@ def test_the_failure_of_a_process_ends_the_round_and_the_next_has_the_same_ids(s
     assert [world.rank for world in second] == [world.rank for world in first]
     assert second[0].token > first[0].token
     for process_ in processes:
-        process_.close(None)
+        process_.close("")
 
 
 @pytest.mark.slow
@@ -208,4 +208,4 @@ def test_a_spare_waits_beyond_its_timeout(settings):
             world.exception(3.5)
         member.close(ValueError())
         assert world.result(20).number == 2
-    spare.close(None)
+    spare.close("")
