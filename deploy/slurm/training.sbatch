@@ -27,6 +27,12 @@ conf+=,scheduler_job=$SLURM_JOB_ID # allocations that train together set one nam
 # The time for saving, within that of --signal above, unless torchrun gets its own flag for it.
 if [[ " $*" != *" --shutdown"[-_]timeout* ]]; then conf+=,shutdown_timeout=${TORCH_ELASTIC_SHUTDOWN_TIMEOUT:-300}; fi
 
+# Only agents that have taken part write the outcome. The cluster's may be that of another submission.
+list=${TRAINING_SNAPSHOT:-$PWD/raftkv-$run.snapshot}
+outcome_file=$list.$SLURM_JOB_ID.${SLURM_RESTART_COUNT:-0}.outcome
+conf+=,outcome_file=$outcome_file
+job_state() { ls -f "$(dirname "$list")" >/dev/null && cat "$outcome_file" && rm "$outcome_file"; } # ls refreshes NFS's cache
+
 export RAFTKV_ENDPOINTS=${TRAINING_ENDPOINTS:-}
 if [[ -z $RAFTKV_ENDPOINTS ]]; then
     for node in $(scontrol show hostnames "$SLURM_JOB_NODELIST" | head -n $((SLURM_NNODES < 3 ? 1 : 3))); do
@@ -36,11 +42,8 @@ if [[ -z $RAFTKV_ENDPOINTS ]]; then
     # On a local disk, and new for each allocation: Slurm may have killed the members of the last one.
     data=${RAFTKV_SCRATCH:-/tmp}/raftkv-$SLURM_JOB_ID.${SLURM_RESTART_COUNT:-0}
     trap 'srun --overlap --immediate=10 rm -rf "$data" 2>/dev/null || rm -rf "$data"' EXIT
-    list=${TRAINING_SNAPSHOT:-$PWD/raftkv-$run.snapshot}
-    outcome_file=$list.$SLURM_JOB_ID.${SLURM_RESTART_COUNT:-0}.outcome
-    job_state() { ls -f "$(dirname "$list")" >/dev/null && cat "$outcome_file" && rm "$outcome_file"; } # ls refreshes NFS's cache
     conf+=,embed=true,embed_dir=$data,embed_peer_port=${RAFTKV_PEER_PORT:-2380}
-    conf+=,embed_checkpoint_list=$list,outcome_file=$outcome_file
+    conf+=,embed_checkpoint_list=$list
     conf+=,embed_checkpoint_list_interval=${TRAINING_SNAPSHOT_INTERVAL:-1},embed_start_timeout=${TRAINING_START_TIMEOUT:-120}
 else
     until problem=$(raftkv job list 2>&1); do
@@ -50,15 +53,6 @@ else
     job_field() { raftkv --command-timeout=30s --write-out=simple job show "$run" | awk -v name="$1:" '$1 == name { print $2 }'; }
     # This script never requeues a job that has succeeded. So Slurm has stopped this one, and its workers have exited with 0 for that.
     if [[ ${SLURM_RESTART_COUNT:-0} != 0 && $(job_field State 2>/dev/null) == succeeded ]]; then raftkv job reopen --succeeded "$run"; fi
-    # The pause of an earlier allocation is no outcome of this one: a torchrun that cannot start would be requeued for ever.
-    first_round=$(job_field Round 2>/dev/null) || true
-    first_state=$(job_field State 2>/dev/null) || true
-    job_state() {
-        state=$(job_field State) || return
-        [[ $first_state-$state != paused-paused || $(job_field Round) != "$first_round" ]] || return
-        # Nor is the success of another command, for which torchrun exits with 1.
-        [[ $state-$status != succeeded-1 || $first_state =~ ^(|paused|abandoned|failed)$ ]] && echo "$state $(job_field ExitCode)"
-    }
 fi
 conf+=${TRAINING_RDZV_CONF:+,$TRAINING_RDZV_CONF}
 

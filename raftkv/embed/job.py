@@ -29,6 +29,7 @@ from raftkv.clock import SystemClock
 from raftkv.embed.census import Census
 from raftkv.embed.keeper import POLL_S, WAKE, Folder, is_locked, keep_fresh, lock, start_keeper
 from raftkv.embed.key_folder import key_folder
+from raftkv.embed.member import peer_address
 from raftkv.embed.run import Runs, RunState
 from raftkv.embed.secret import SECRET, probe
 from raftkv.embed.settings import OPTIONS, EmbedSettings, embed_settings
@@ -95,7 +96,7 @@ class JobMembers:
             self._runs = await self._stack.enter_async_context(self._connected())
         if self._settings.start_timeout_s is not None:
             timeout_s = self._settings.start_timeout_s
-        began, reason = CLOCK.now(), ""
+        began, reason, mismatch = CLOCK.now(), "", ""
         hint_s = FIRST_S
         while not self._run:
             await self._adopt_members(self._settings.endpoints)
@@ -107,7 +108,7 @@ class JobMembers:
                 if not (error.retryable or isinstance(error, DeadlineExceededError)):
                     raise
                 reason = f"{error}. {self._without_quorum()}"
-            if reason and (mismatch := await self._secret_mismatch()):
+            if reason and (mismatch := await self._secret_mismatch() or mismatch):
                 self._print(reason := mismatch)  # it goes on waiting, so that the other hosts find its member, too
             waited_s = CLOCK.now() - began
             if reason and waited_s > min(hint_s, timeout_s):
@@ -237,6 +238,9 @@ class JobMembers:
                 f"another cluster runs at {addresses[found.index('plain')].authority}, without TLS. Give each job ports of its own, "
                 f"and all nodes of a job the same {SECRET}. To use that cluster, leave out `embed`"
             )
+        if "untrusted" not in found and len(addresses) > 1:  # until the cluster has formed, only the peer ports are open
+            peers = [peer_address(each, self._settings.peer_port) for each in addresses]
+            found = await asyncio.gather(*(asyncio.to_thread(probe, each, tls, PROBE_S) for each in peers))
         return other_secret(addresses[found.index("untrusted")].authority, self._hosts[0]) if "untrusted" in found else ""
 
     async def _wait_for_own_members(self) -> None:

@@ -172,7 +172,7 @@ class Member:
 
     def _new_reconciler(self, retired: set[str]) -> Reconciler | None:
         addresses = parse_endpoints([*self.endpoints, *retired], tls=self.tls is not None)
-        urls = {each.authority: _url(_peer(each, self._peer_port)) for each in addresses}
+        urls = {each.authority: _url(peer_address(each, self._peer_port)) for each in addresses}
         return Reconciler(self.endpoint, urls, self.data_dir / "retired", tls=self.tls, report=self.report)
 
     def wait_ready(self, timeout: float | None = None) -> None:
@@ -299,7 +299,7 @@ def check_members(members: Sequence[ServerAddress], peer_port: int | None, *, se
     for each in members:
         if (address := _ip(each.host)) is not None and address.is_unspecified:
             raise ConfigError(f"endpoint {each}: write the name or address at which the others reach this host")
-        if not 0 < (port := _peer(each, peer_port).port) <= MAX_PORT or (each.host, port) in taken:
+        if not 0 < (port := peer_address(each, peer_port).port) <= MAX_PORT or (each.host, port) in taken:
             raise ConfigError(f"the member at {each} needs port {port} for the other members, too: choose other ports")
         taken.add((each.host, port))
     if len({is_loopback(each.host) for each in members}) > 1:
@@ -327,7 +327,7 @@ def free_ports() -> tuple[int, int]:
 def listening_everywhere(own: ServerAddress, peer_port: int | None) -> dict[str, str]:
     """The flags for a member whose endpoint may be no address of its host."""
     everywhere = replace(own, host="::" if ":" in own.host else "0.0.0.0")  # noqa: S104 (documented)
-    return {"listen-client-urls": _url(everywhere), "listen-peer-urls": _url(_peer(everywhere, peer_port))}
+    return {"listen-client-urls": _url(everywhere), "listen-peer-urls": _url(peer_address(everywhere, peer_port))}
 
 
 def _is_taken(address: ServerAddress) -> bool:
@@ -347,7 +347,8 @@ def _ip(host: str) -> Any:
         return None
 
 
-def _peer(member: ServerAddress, peer_port: int | None) -> ServerAddress:
+def peer_address(member: ServerAddress, peer_port: int | None) -> ServerAddress:
+    """Where the member at an endpoint listens for the others."""
     return replace(member, port=member.port + 1 if peer_port is None else peer_port)
 
 
@@ -358,8 +359,8 @@ def _url(address: ServerAddress) -> str:
 def _flags(
     own: ServerAddress, members: Sequence[ServerAddress], peer_port: int | None, cluster: str, data: Path
 ) -> dict[str, str]:
-    peer = _peer(own, peer_port)
-    first = ",".join(sorted(f"{each.authority}@{cluster}={_url(_peer(each, peer_port))}" for each in members))
+    peer = peer_address(own, peer_port)
+    first = ",".join(sorted(f"{each.authority}@{cluster}={_url(peer_address(each, peer_port))}" for each in members))
     flags = member_flags(
         f"{own.authority}@{cluster}", data, client_url=_url(own), peer_url=_url(peer), cluster=first, state="auto"
     )

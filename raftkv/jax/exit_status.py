@@ -37,7 +37,8 @@ def _exit(status: object = None, /) -> NoReturn:
 
 
 def _outermost_frame() -> FrameType:
-    frame = sys._current_frames()[threading.main_thread().ident or 0]  # noqa: SLF001 (documented)
+    """Under gevent, the main thread has the id of its greenlet."""
+    frame = sys._current_frames().get(threading.main_thread().ident or 0) or sys._getframe()  # noqa: SLF001 (documented)
     while frame.f_back is not None:
         frame = frame.f_back
     return frame

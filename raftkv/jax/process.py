@@ -53,6 +53,10 @@ class Process:
         """Prepares the membership; `next_round` joins."""
         self._members = job_members_from_environment(settings.job)
         self._settings = settings if self._members is None else replace(settings, tls=self._members.access.tls)
+        variables = {} if self._members is None else self._members.access.environment()
+        self._exported = {name: value for name, value in variables.items() if not os.environ.get(name)}
+        """The certificate of the job's own members, for the program's `Client()`."""
+        os.environ.update(self._exported)
         self._port = ReservedPort(settings.local_address)
         self._client: Client
         self._participant: Participant
@@ -139,6 +143,8 @@ class Process:
         await self._client.close()
         if self._members is not None:
             await self._members.leave()
+        for name in self._exported:
+            os.environ.pop(name, None)
 
     async def _report_result(self, failure: str | None, *, wait: bool) -> None:
         if failure is None and not self._participant.preempted:

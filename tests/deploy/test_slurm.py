@@ -112,16 +112,19 @@ def test_a_paused_job_whose_launcher_cannot_start_fails_instead_of_being_requeue
     assert done.returncode == 2, done.stderr
 
 
-def test_an_abandoned_job_that_succeeds_completes_although_an_excluded_agent_has_exited_with_1(tmp_path):
+@pytest.mark.parametrize("has_taken_part", [False, True])
+def test_a_success_counts_beside_exit_code_1_only_if_an_agent_of_this_submission_had_a_part_in_it(tmp_path, has_taken_part):
     torchrun = (
-        f"#!{sys.executable}\nimport os\nfrom raftkv.client import BlockingClient\n"
-        "BlockingClient(os.environ['RAFTKV_ENDPOINTS']).rendezvous('42').close(outcome='SUCCEEDED')\nraise SystemExit(1)"
+        f"#!{sys.executable}\nimport os, re, sys\nfrom raftkv.client import BlockingClient\n"
+        "BlockingClient(os.environ['RAFTKV_ENDPOINTS']).rendezvous('42').close(outcome='SUCCEEDED')\n"
+        f"if {has_taken_part}: print('succeeded', file=open(re.search('outcome_file=([^, ]*)', ' '.join(sys.argv))[1], 'w'))\n"
+        "raise SystemExit(1)"
     )
     with RaftkvCluster(tmp_path / "cluster") as cluster, BlockingClient(cluster.endpoints, timeout=30) as client:
         with client.rendezvous("42").participant("n1", JobSettings(min_nodes=1, max_nodes=1)) as node:
             node.next_round()
         done = sbatch(tmp_path, "n1", torchrun=torchrun, TRAINING_ENDPOINTS=cluster.endpoints[0])
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == (0 if has_taken_part else 1), done.stderr
 
 
 def test_a_fatal_exit_code_is_that_of_the_script_although_another_node_has_exited_with_the_requeue_code(tmp_path):

@@ -197,6 +197,18 @@ def test_submission_after_the_success_completes_only_as_a_part_of_that_run(tmp_p
         assert [outcome(rate) for rate in "112"] == ["COMPLETED", "COMPLETED", "FAILED"]
 
 
+def test_of_two_submissions_that_start_at_once_only_the_one_that_has_trained_completes(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("slurm")
+    (folder / "saves.py").write_text(
+        "import time\nfrom raftkv.client import BlockingClient\ntime.sleep(5)\nBlockingClient().job().announce(5, '/5')"
+    )
+    with RaftkvCluster(folder / "cluster") as cluster, running(folder) as slurm:
+        slurm.environment |= {"TRAINING_ENDPOINTS": cluster.endpoints[0], "TRAINING_RUN": "constant"}
+        both = [slurm.run("sbatch", "--parsable", "--nodes=1", SCRIPT, "--nproc-per-node=1", "saves.py", rate) for rate in "12"]
+        slurm.wait_until(lambda: not slurm.run("squeue", "--noheader"))
+        assert sorted(map(slurm.state, both)) == ["COMPLETED", "FAILED"]
+
+
 def test_time_limit_of_an_element_requeues_only_that_element(tmp_path_factory):
     folder = tmp_path_factory.mktemp("slurm")
     program = "echo $SLURM_ARRAY_TASK_ID >> ran; [ $SLURM_ARRAY_TASK_ID = 0 ] || until [ -e end ]; do sleep 0.2; done"

@@ -156,7 +156,7 @@ def test_the_failure_of_a_process_ends_the_round_and_the_next_has_the_same_ids(s
     with ThreadPoolExecutor() as threads:
         first = list(threads.map(lambda process: process.next_round(20.0), processes))
         reason = threads.submit(processes[0].node.round_over)
-        processes[1].close(ValueError("a loss that is no number"))
+        processes[1].close("ValueError: a loss that is no number")
         assert reason.result(20) == "b failed: ValueError: a loss that is no number"
         processes[1] = Process(from_environment(settings("b")))
         second = list(threads.map(lambda process: process.next_round(20.0), processes))
@@ -206,6 +206,6 @@ def test_a_spare_waits_beyond_its_timeout(settings):
         world = threads.submit(spare.next_round, 3.0)
         with pytest.raises(TimeoutError):
             world.exception(3.5)
-        member.close(ValueError())
+        member.close("ValueError")
         assert world.result(20).number == 2
     spare.close("")

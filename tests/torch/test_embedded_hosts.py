@@ -222,3 +222,8 @@ def test_adoption_warns_of_blocked_ephemeral_ports_before_the_workers_start(host
     for each in [hosts.adopted(host, "10.0.0.1", "port=29600", ("--no-python", "echo", "worker")) for host in (1, 2)]:
         assert each.wait_for_end(PATIENCE_S) == 0
         assert re.search(r"(?s)adopted this.*is unreachable.*Open the ephemeral ports.*\nworker\n", each.log.read_text())
+
+
+def test_three_hosts_with_separate_homes_all_learn_that_their_secrets_differ(hosts):
+    agents = [hosts.agent(host, (1, 2, 3), XDG_CONFIG_HOME=str(hosts.folder / f"home{host}")) for host in (1, 2, 3)]
+    until(lambda: all(re.search("another secret.*`scp -p 10.0.0.1:", each.log.read_text()) for each in agents), timeout_s=60)

@@ -1,4 +1,4 @@
-"""Short jobs in which one rank hangs, and launches after their end. One program has all nodes of a job, so it knows the truth.
+"""Short jobs in which one rank hangs, and runs that compete for an id. One program has all nodes of a job, so it knows the truth.
 
     a world forms -> a rank hangs, and another gives up -> all send readings and join again -> they succeed -> two more runs start at once
 
@@ -14,7 +14,7 @@ from raftkv.client.jobs.admission import Admission
 from raftkv.client.jobs.participant import Participant, channel_of
 from raftkv.client.jobs.rendezvous import Rendezvous
 from raftkv.clock import unix_time
-from raftkv.errors import JobClosedError, RaftKVError
+from raftkv.errors import RaftKVError
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import End, WorkerReading
 from raftkv_chaos.sim.checks.violation import ViolationError
@@ -47,8 +47,7 @@ class HangingJobs(Program):
                     await self._restart_after_success(job, nodes)
                 await _all(node.succeed() for node in nodes)
                 await stack.aclose()
-                if (await job.status()).outcome == pb.SUCCEEDED:
-                    await self._launch_again(job)
+                await self._launch_two_runs()
 
     async def _hang(self, job: Rendezvous, nodes: Sequence[Participant]) -> None:
         stuck, impatient = self.rng.sample(nodes, 2)
@@ -114,8 +113,9 @@ class HangingJobs(Program):
             following.cancel()
             await asyncio.gather(following, return_exceptions=True)
 
-    async def _launch_again(self, job: Rendezvous) -> None:
+    async def _launch_two_runs(self) -> None:
         """The first letter of a node's name is its run."""
+        job = self.client.rendezvous(self.unique())
 
         async def launch(name: str) -> None:
             await asyncio.sleep(self.rng.choice(DELAYS_S))
@@ -125,14 +125,11 @@ class HangingJobs(Program):
                     self.client, f"/agents/{job.job}/".encode(), job.job, name, {"run": name[0]}
                 )
                 world = await job.world((await node.next_round()).number)
-                self.cluster.injected["launch after a success"] += 1
+                self.cluster.injected["two runs at once"] += 1
                 if len({each.node[0] for each in world.nodes}) > 1:
                     raise ViolationError("training: a world of two runs", f"{job.job}: {[each.node for each in world.nodes]}")
-                await node.succeed()
-                with suppress(JobClosedError):
-                    await node.round_over()
+                await node.barrier("end")
 
-        await job.remove()
         await _all(map(launch, ("a0", "b0", "a1", "b1")))
 
 
