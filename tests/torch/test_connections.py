@@ -1,7 +1,6 @@
 """What an agent holds of the cluster: one connection for its lease, its standing, and its rounds' stores."""
 
 import os
-import re
 import signal
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -147,7 +146,7 @@ def test_agent_that_comes_when_its_job_has_ended_gets_the_outcome(endpoints: str
     torchrun = Agent("late", arguments, folder=tmp_path, environment={})
     with agents(torchrun):
         assert torchrun.wait() == 1, "the job has not run this command"
-    assert torchrun.said(re.escape(outcome))
+    assert torchrun.said("has run nothing.* A job that has ended stays ended")
     closed = agent(endpoints, "stopped")
     closed.next_rendezvous()
     closed.set_closed()

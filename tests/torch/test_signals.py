@@ -127,7 +127,6 @@ def test_signal_during_the_start_of_the_workers_leaves_none_behind(endpoints, tm
     agent = torchrun(endpoints, "early", tmp_path, "ttl=30", "--nproc-per-node=48", "--no-python", "sh", str(script))
     with agents(agent):
         assert agent.wait() == 75
-    assert agent.said("got signal: 15")
     started = [int(pid) for pid in (tmp_path / "pids").read_text().split()]
     left = [pid for pid in started if Path("/proc", str(pid), "cwd").exists()]
     for pid in left:

@@ -173,6 +173,19 @@ async def test_a_node_has_finished_only_if_its_job_succeeds(endpoint, end):
         assert await finishing == (end == "succeed")
 
 
+async def test_a_success_that_arrives_together_with_the_timeout_counts(endpoint, monkeypatch):
+    async with pair(endpoint, "together") as (_, a, b):
+        until = a.until
+
+        async def in_the_turn_of_the_timeout(condition):
+            await b.succeed()
+            await until(condition)
+            raise TimeoutError
+
+        monkeypatch.setattr(a, "until", in_the_turn_of_the_timeout)
+        assert await NodeAgent(a).finish(60)
+
+
 @pytest.mark.parametrize("reports_last", [False, True])
 async def test_a_stopped_node_that_misses_the_end_of_its_round_has_not_finished(endpoint, monkeypatch, reports_last):
     async with pair(endpoint, f"suspended-{reports_last}") as (client, a, b):
