@@ -29,6 +29,9 @@ if [[ " $*" != *" --shutdown"[-_]timeout* ]]; then conf+=,shutdown_timeout=${TOR
 
 # Only agents that have taken part write the outcome. The cluster's may be that of another submission.
 list=${TRAINING_SNAPSHOT:-$PWD/raftkv-$run.snapshot}
+if [[ $list == *,* || ! -w $(dirname "$list") ]]; then
+    echo "cannot use $list: set TRAINING_SNAPSHOT to a path without commas, in a folder that all nodes can write" >&2 && exit 1
+fi
 outcome_file=$list.$SLURM_JOB_ID.${SLURM_RESTART_COUNT:-0}.outcome
 conf+=,outcome_file=$outcome_file
 job_state() { ls -f "$(dirname "$list")" >/dev/null && cat "$outcome_file" && rm "$outcome_file"; } # ls refreshes NFS's cache

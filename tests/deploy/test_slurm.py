@@ -76,6 +76,14 @@ def test_a_job_whose_cluster_does_not_start_ends(tmp_path):
     assert "no raftkv cluster at" in done.stderr
 
 
+@pytest.mark.parametrize("variables", [{"TRAINING_RUN": "lr=1,bs=2"}, {"TRAINING_SNAPSHOT": "/missing/list"}])
+def test_a_job_that_cannot_record_its_outcome_does_not_start(tmp_path, variables):
+    refused = sbatch(tmp_path, "n1", torchrun="#!/bin/sh\necho ran\n", **variables)
+    assert (refused.returncode, refused.stdout, "set TRAINING_SNAPSHOT" in refused.stderr) == (1, "", True)
+    variables = variables | {"TRAINING_SNAPSHOT": str(tmp_path / "list")}
+    assert sbatch(tmp_path, "n1", torchrun="#!/bin/sh\necho ran\n", **variables).stdout == "ran\n"
+
+
 def test_a_job_whose_list_of_checkpoints_is_damaged_does_not_start_from_nothing(tmp_path):
     (tmp_path / "raftkv-42.snapshot").write_text("damaged")
     done = sbatch(tmp_path, "n1")
