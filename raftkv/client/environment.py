@@ -140,7 +140,7 @@ def embed_folder_name() -> str:
 
 
 def secret_files(directory: str = "") -> tuple[str, str]:
-    """Where the user's secret for embedded members is: in the home, or else on this host. `directory`: the option embed_dir."""
+    """Returns the path of the user's secret, and its fallback without a writable home. `directory`: the option embed_dir."""
     configuration = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")  # noqa: PTH111   # pathlib loads slowly
     parent = directory.removesuffix(f"/{embed_folder_name()}") or os.environ.get("TMPDIR") or "/tmp"  # noqa: S108 (its owner is checked)
     return f"{configuration}/raftkv/embed-secret", f"{parent}/{embed_folder_name()}/embed-secret"

@@ -348,7 +348,7 @@ def _ip(host: str) -> Any:
 
 
 def peer_address(member: ServerAddress, peer_port: int | None) -> ServerAddress:
-    """Where the member at an endpoint listens for the others."""
+    """Returns the peer address for a member's client endpoint."""
     return replace(member, port=member.port + 1 if peer_port is None else peer_port)
 
 

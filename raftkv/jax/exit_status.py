@@ -1,4 +1,4 @@
-"""How the program has ended, for `atexit` handlers, to which Python does not pass the exit code.
+"""Determines the program's exit status, because Python does not pass it to `atexit` handlers.
 
 its outermost frame has returned    success
 an uncaught exception               `sys.last_value`
