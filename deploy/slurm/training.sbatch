@@ -34,7 +34,7 @@ if [[ $list == *,* || ! -w $(dirname "$list") ]]; then
 fi
 outcome_file=$list.$SLURM_JOB_ID.${SLURM_RESTART_COUNT:-0}.outcome
 conf+=,outcome_file=$outcome_file
-job_state() { ls -f "$(dirname "$list")" >/dev/null && cat "$outcome_file" && rm "$outcome_file"; } # ls refreshes NFS's cache
+job_state() { ls -f "$(dirname "$list")" >/dev/null && cat "$outcome_file"; } # ls refreshes NFS's cache
 
 export RAFTKV_ENDPOINTS=${TRAINING_ENDPOINTS:-}
 if [[ -z $RAFTKV_ENDPOINTS ]]; then
@@ -55,7 +55,11 @@ else
     done
     job_field() { raftkv --command-timeout=30s --write-out=simple job show "$run" | awk -v name="$1:" '$1 == name { print $2 }'; }
     # This script never requeues a job that has succeeded. So Slurm has stopped this one, and its workers have exited with 0 for that.
-    if [[ ${SLURM_RESTART_COUNT:-0} != 0 && $(job_field State 2>/dev/null) == succeeded ]]; then raftkv job reopen --succeeded "$run"; fi
+    earlier_outcomes=("$list.$SLURM_JOB_ID".*.outcome) # without one, a success is that of another submission
+    if [[ ${SLURM_RESTART_COUNT:-0} != 0 ]] && grep -qsx succeeded "${earlier_outcomes[@]}"; then
+        if [[ $(job_field State 2>/dev/null) == succeeded ]]; then raftkv job reopen --succeeded "$run"; fi
+    fi
+    rm -f "${earlier_outcomes[@]}"
 fi
 conf+=${TRAINING_RDZV_CONF:+,$TRAINING_RDZV_CONF}
 
@@ -79,6 +83,7 @@ wait $training || status=$?
 
 # srun returns the highest code of all nodes, including those that have left the job long ago. It counts only for a job without an outcome.
 read -r outcome fatal_code <<<"$(job_state 2>/dev/null)"
+[[ $outcome == succeeded && -n ${TRAINING_ENDPOINTS:-} ]] || rm -f "$outcome_file" # Slurm may still requeue this submission
 case $outcome in
     succeeded) exit 0 ;;
     failed | canceled) exit "${fatal_code:-1}" ;;

@@ -80,11 +80,14 @@ class Slurm:
 
 
 @contextmanager
-def running(folder):
+def running(folder, configuration=()):
     with ExitStack() as stack:
         ports = stack.enter_context(Ports())
         slurm = Slurm(folder, ports)
-        lines = [CONFIGURATION.format(host=socket.gethostname().partition(".")[0], port=ports.take(), folder=folder)]
+        lines = [
+            CONFIGURATION.format(host=socket.gethostname().partition(".")[0], port=ports.take(), folder=folder),
+            *configuration,
+        ]
         lines += [f"NodeName={node} NodeHostname=127.0.0.1{node[1]} NodeAddr=127.0.0.1 Port={ports.take()}" for node in NODES]
         (folder / "slurm.conf").write_text("\n".join(lines) + "\n")
         slurm.run("mungekey", "--create", f"--keyfile={folder}/munge.key")

@@ -114,7 +114,7 @@ class WaitingJob:
         """Returns the number of requeues and the final state."""
         (self.slurm.folder / "code").write_text(str(code))
         self.slurm.wait_until(self.has_ended)
-        return self.slurm.run("squeue", "--noheader", "--states=all", "--Format=RestartCnt,State").split()
+        return self.slurm.run("squeue", "--noheader", "--states=all", "--Format=RestartCnt,State", f"--jobs={self.id}").split()
 
 
 def test_job_completes_although_a_node_has_left_one_was_killed_and_one_went_down(tmp_path_factory):
@@ -160,6 +160,35 @@ def test_requeue_trains_although_the_exit_of_the_workers_has_counted_as_a_succes
         slurm.wait_until(job.has_ended)
         slurm.run("scontrol", "requeue", job.id)
         job.world(1, times=2)
+        assert job.end(0) == ["1", "COMPLETED"], job.output.read_text()
+
+
+def test_requeue_does_not_reopen_the_success_of_a_submission_that_it_has_waited_for(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("slurm")
+    saves = "python -c \"from raftkv.client import BlockingClient; BlockingClient().job().announce(5, '/5')\""
+    with RaftkvCluster(folder / "cluster") as cluster, running(folder) as slurm:
+        slurm.environment |= {"TRAINING_ENDPOINTS": cluster.endpoints[0], "TRAINING_RUN": "constant"}
+        first = WaitingJob(slurm, 1, program=saves + WAITS)
+        first.world(1)
+        second = WaitingJob(slurm, 1, program=saves + WAITS)
+        slurm.wait_until(lambda: "waiting for another run to leave" in second.output.read_text())
+        slurm.run("scontrol", "requeuehold", second.id)
+        slurm.wait_until(lambda: slurm.state(second.id) == "PENDING")
+        assert first.end(0) == ["0", "COMPLETED"]
+        slurm.run("scontrol", "release", second.id)
+        assert second.end(0) == ["1", "FAILED"], second.output.read_text()
+    assert second.output.read_text().count("in a world of 1.") == 1
+
+
+def test_preemption_with_a_grace_time_signals_only_the_tasks_and_the_script_requeues_the_job(tmp_path_factory):
+    preemption = ["PreemptType=preempt/partition_prio", "PreemptMode=CANCEL"]  # so Slurm itself requeues nothing
+    with running(tmp_path_factory.mktemp("slurm"), preemption) as slurm:
+        slurm.run("scontrol", "update", "PartitionName=all", "GraceTime=200")
+        slurm.run("scontrol", "create", "PartitionName=urgent", "Nodes=n1", "PriorityTier=2")
+        job = WaitingJob(slurm, 2)
+        assert "n1" in job.world(2)
+        slurm.run("sbatch", "--partition=urgent", "--wrap=true")
+        job.world(2, times=2)
         assert job.end(0) == ["1", "COMPLETED"], job.output.read_text()
 
 
