@@ -47,7 +47,8 @@ def _outermost_frame() -> FrameType:
 def failure() -> str | None:
     """At exit: why the program has failed; empty: it has succeeded; None: that is unknown."""
     if (final := _RecordedExit.final) is not None:
-        return "" if final.code in (None, 0) else f"SystemExit: {final.code}"
+        is_zero = final.code is None or (isinstance(final.code, int) and final.code == 0)  # 0.0 and NumPy's 0 exit with 1
+        return "" if is_zero else f"SystemExit: {final.code}"
     if (error := getattr(sys, "last_value", None)) is not None:
         return f"{type(error).__name__}: {error}"
     return "" if dis.opname[_MAIN.f_code.co_code[_MAIN.f_lasti]].startswith("RETURN") else None

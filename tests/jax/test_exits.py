@@ -25,6 +25,7 @@ def cluster(tmp_path_factory):
     ("end", "code", "result"),
     [
         ("sys.exit(1)", 1, "SystemExit: 1"),
+        ("sys.exit(0.0)", 1, "SystemExit: 0.0"),
         ("sys.exit(print())", 0, "succeeded"),
         ("try: sys.exit(1)\nexcept SystemExit as error: print(error.code)", 0, "succeeded"),
         ("raise SystemExit(3)", 3, "unknown"),
