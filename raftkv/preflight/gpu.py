@@ -27,6 +27,8 @@ NOT_REPORTED = frozenset(
 """The texts that nvidia-smi prints, mostly in brackets, for a value that a healthy GPU lacks or withholds."""
 UNKNOWN_FIELD = re.compile("is not a valid field|is not recognized|Invalid combination of input arguments")
 """nvidia-smi prints this if the driver is older than a field or an option."""
+NOT_AVAILABLE = 3
+"""nvidia-smi's exit code for an operation that the device lacks (its manual, Return Value). Row remapping begins with Ampere."""
 FLAGGED = {
     "retired_pages.pending": "bad memory pages wait for a reset",
     "remapped_rows.pending": "bad memory rows wait for a reset",
@@ -78,7 +80,8 @@ class GpuCheck:
         except OSError as error:
             return self._failed(f"nvidia-smi cannot be run: {error.strerror}")
         if done.returncode:
-            return self._failed(f"nvidia-smi: {(done.stdout + done.stderr).strip()[:500]}")
+            has_no_rows = subject == "remapped-rows" and done.returncode == NOT_AVAILABLE
+            return [] if has_no_rows else self._failed(f"nvidia-smi: {(done.stdout + done.stderr).strip()[:500]}")
         rows = [row for row in csv.reader(done.stdout.splitlines(), skipinitialspace=True) if row]
         if any(len(row) != len(fields) for row in rows):
             return self._failed(f"unexpected output of nvidia-smi: {done.stdout[:200]!r}")

@@ -95,6 +95,7 @@ def test_driver_without_a_recovery_action_is_still_asked_for_remapped_rows(tmp_p
         ("[N/A]", "echo GPU-b, 0, 1; echo GPU-a, 0, 0", "GPU 1: bad memory rows could not be remapped"),
         ("Yes", "echo 'GPU-a, [N/A], [N/A]'", "GPU 0: bad memory pages wait for a reset"),
         ("No", "echo 'ERROR: Option --query-remapped-rows is not recognized.'; exit 2", "2 GPUs (A100)"),
+        ("No", "exit 3", "2 GPUs (A100)"),
         ("No", "echo GPU is lost; exit 15", "nvidia-smi: GPU is lost"),
     ],
 )
