@@ -42,7 +42,7 @@ $(VENV)/.tools: $(BIN)/uv
 	$(MAKE) tools
 	touch $@
 
-FRAMEWORKS = accelerate==1.16.0 jax==0.10.2 jaxlib==0.10.2 lightning==2.6.6 opentelemetry-exporter-otlp-proto-http==1.45.2 peft==0.22.0 \
+FRAMEWORKS = accelerate==1.16.0 jax==0.10.2 jaxlib==0.10.2 lightning==2.6.6 opentelemetry-exporter-otlp-proto-http==1.45.2 optuna==5.1.0 peft==0.22.0 \
   submitit==1.5.4 torchdata==0.11.0 torchft==0.2.0 transformers==5.27.1 trl==1.20.0
 $(TORCH_VENV)/.frameworks: $(TORCH_VENV)/.done
 	$(TORCH_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile $(FRAMEWORKS)

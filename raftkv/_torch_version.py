@@ -9,6 +9,8 @@ import sys
 
 OLDEST = (2, 6)
 ADOPT = "RAFTKV_ADOPT"
+DECLINED = "RAFTKV_DECLINED"
+"""Has the value of ADOPT for the workers of a launch that was not adopted."""
 LAUNCHERS = frozenset({"torchrun", "torch.distributed.run", "torch.distributed.launch", "accelerate"})
 
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from raftkv._torch_version import ADOPT, log_declined, wants_adoption
+from raftkv._torch_version import ADOPT, DECLINED, log_declined, wants_adoption
 
 Creator = Callable[[Any], Any]
 """Makes a handler from torch's RendezvousParameters."""
@@ -59,8 +59,10 @@ def _decline(parameters: Any, create_native: Creator, reason: str, store: object
     log_declined(reason)
     handler, kept = create_native(parameters), [store]
     value, shutdown = os.environ.pop(ADOPT, ""), weakref.WeakMethod(handler.shutdown)  # a cycle would keep its port open
+    os.environ[DECLINED] = value
 
     def restore_and_shut_down() -> Any:
+        os.environ.pop(DECLINED, None)
         if value:
             os.environ[ADOPT] = value
         kept.clear()

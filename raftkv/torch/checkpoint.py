@@ -9,7 +9,7 @@
 import os
 import sys
 import weakref
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import partial
@@ -23,12 +23,18 @@ from torch.utils.data import DataLoader
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters.accelerate_loops import check_schedulers
-from raftkv.torch._adapters.custom_loop import PATTERNS, CustomLoop, Options, load_state, location_of
+from raftkv.torch._adapters.custom_loop import PATTERNS, CustomLoop, Options, first_location, load_state, location_of
 from raftkv.torch._loop.agreement import ALONE, world_rank, world_size
 from raftkv.torch._loop.generators import differ_from, set_states
 from raftkv.torch._loop.moved_entries import MovedEntries
 from raftkv.torch._loop.program import absolute, in_job, log, log_once, this_program
-from raftkv.torch._loop.records import find_checkpoint, read_record, record_checkpoint
+from raftkv.torch._loop.records import (
+    choose_checkpoint,
+    choose_latest,
+    find_checkpoint,
+    job_to_continue,
+    record_checkpoint,
+)
 from raftkv.torch._loop.sampler import ELASTIC_SAMPLERS, ElasticSampler
 from raftkv.torch._loop.shared_folder import reporting_free_space
 from raftkv.torch._loop.state import (
@@ -42,7 +48,7 @@ from raftkv.torch._survival.survivors import write_timeout
 from raftkv.training import storage
 from raftkv.training.batches import Position
 from raftkv.training.manifest import Manifest, Progress
-from raftkv.training.resume import Training, last_serial
+from raftkv.training.resume import LATEST, Choice, Record, Training, last_serial, manifests_in
 
 __all__ = ["ElasticSampler", "Folder", "Loop", "Position", "State", "load", "save", "state_of", "steps"]
 
@@ -64,7 +70,7 @@ def state_of(model: Module, optimizer: Optimizer, **others: Any) -> State:
 
 def save(state: State, folder: Folder, step: int, **options: Any) -> str:
     """Saves a checkpoint below `folder`, records it if this is a job, and returns its location. `options` go to torch's `save`."""
-    location = location_of(folder, step, "1", place_from().token if in_job() else 0)
+    location = location_of(folder, step, "1", place_from().token) if in_job() else first_location(folder, step, 0)
     use_device_of(state)
     if not in_job():
         dcp.save(for_saving(state), checkpoint_id=location, **options)
@@ -83,7 +89,7 @@ def save(state: State, folder: Folder, step: int, **options: Any) -> str:
     if writes:
         saved = replace(saved, serial=last_serial(folder) + 1, diverged=verified.has_diverged)
     together = not options.get("no_dist") and options.get("process_group") is None
-    record_checkpoint(program.client, saved, writes=writes, together=together)
+    record_checkpoint(saved, writes=writes, together=together)
     return location
 
 
@@ -109,7 +115,9 @@ def load(
     if not in_job():
         return 0
     is_shared = options.get("storage_reader") is None
-    training = Training(place_from().job, "" if folder is None else absolute(folder), "1", 0, is_shared=is_shared)
+    earlier = job_to_continue(resume_from)
+    training = Training(place_from().job, "" if folder is None else absolute(folder), "1", 0)
+    training = replace(training, is_shared=is_shared, has_consent=earlier == LATEST)
     group = ALONE if options.get("no_dist") else options.get("process_group")
     use_device_of(state)
     check_support(state)
@@ -119,9 +127,8 @@ def load(
     program.moved_entries[frozenset(state)] = moved
     program.keep_last_stop()
     program.client.job().flush()
-    choice, _ = find_checkpoint(
-        training, partial(read_record, program.client), resume_from=resume_from, patterns=PATTERNS, group=group
-    )
+    choose = partial(_choose, training, program.read_record, earlier)
+    choice, _ = find_checkpoint(training, choose, patterns=PATTERNS, group=group)
     log_choice(choice, training.job)
     if world_rank() == 0 and (used := training.folder or next((each.folder for each in choice.usable), "")):
         program.manifest_fence.enter(used)
@@ -154,6 +161,13 @@ def load(
     return saved.step
 
 
+def _choose(training: Training, record_of: Callable[[str], Record], earlier: str) -> Choice:
+    """A call of `load` is itself the request to resume, so no launches are compared."""
+    if training.has_consent:
+        return choose_latest(training, record_of, manifests_in(training.folder) if training.folder else [])
+    return choose_checkpoint(training, record_of, earlier)
+
+
 def steps(  # keywords
     state: State,
     folder: Folder,
@@ -169,7 +183,7 @@ def steps(  # keywords
     generators: bool | None = None,
     keep_batch_size: bool = False,
 ) -> "Loop":
-    """Loads the latest checkpoint, and yields the rest of `range(total)`. Outside a job it is just that range.
+    """Loads the latest checkpoint, and yields the rest of `range(total)`. It also saves and resumes outside a job.
 
     Args:
         state: Objects with `state_dict` and `load_state_dict`, or tensors that the training changes in place.
@@ -179,7 +193,7 @@ def steps(  # keywords
         keep: Deletes all but this many of the training's regular checkpoints from a folder that is no URL; None: keeps all.
         loader: A DataLoader whose `batch_sampler` is an `ElasticSampler`, for `Loop.batches`.
         name: Distinguishes trainings that share a folder; None: their order in the program does.
-        resume_from: A job whose checkpoints count while this one has none; None: the variable RAFTKV_RESUME_FROM.
+        resume_from: "latest", or a job whose checkpoints count while this one has none; None: the variable RAFTKV_RESUME_FROM.
         survivors_save: After a failure, a surviving worker saves its last finished step. True, or the seconds that this may take.
         async_save: Copies the state to the CPU's memory, and writes it while the training goes on.
         generators: Whether each rank's global random generators continue where they were. None: they do with `loader`;
@@ -198,17 +212,12 @@ def steps(  # keywords
         raise ConfigError("keep_batch_size=True needs loader=, with an ElasticSampler that has a batch_size")
     if generators is None and loader is not None:
         generators = True
-    training = CustomLoop(
-        state, Options(folder, keep, write_timeout(survivors_save), async_save, generators, keep_batch_size), loader
-    )
-    if not in_job():
-        log_once(
-            "checkpoint.steps neither loads nor saves, because this is no job. Start it with torchrun --rdzv-backend raftkv"
-        )
-        return Loop(training, training.alone(total))
+    survivor_timeout_s = write_timeout(survivors_save)
+    options = Options(folder, keep, survivor_timeout_s if in_job() else None, async_save, generators, keep_batch_size)
+    training = CustomLoop(state, options, loader)
     if keep is not None and storage.is_url(absolute(folder)):
         log_once(f"WARNING: keep={keep} has no effect on a URL, so all checkpoints stay. Delete old ones yourself")
-    remaining = training.in_job(total, every, name, resume_from)
+    remaining = training.steps(total, every, name, resume_from)
     training.survivors.adopt(remaining)
     return Loop(training, remaining)
 

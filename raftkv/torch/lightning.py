@@ -7,6 +7,7 @@ resumed training enters its epoch as a new one, and then moves to the step that 
 """
 
 import os
+import posixpath
 import signal
 from collections.abc import Callable
 from contextlib import ExitStack, closing
@@ -28,7 +29,7 @@ from raftkv.torch._adapters.lightning_saves import STOP_PREFIX, CheckpointHooks,
 from raftkv.torch._adapters.lightning_state import FrozenLayers, TrainerState
 from raftkv.torch._loop.agreement import from_first_worker
 from raftkv.torch._loop.generators import States, get_states, set_states
-from raftkv.torch._loop.named_checkpoint import is_outdated
+from raftkv.torch._loop.named_checkpoint import Named, is_outdated
 from raftkv.torch._loop.patching import is_older, replaced, unattached
 from raftkv.torch._loop.program import absolute, in_job
 from raftkv.torch._loop.shared_folder import reporting_free_space
@@ -71,7 +72,7 @@ def attach(  # keywords
         skip_batches: When resuming within an epoch, skips the samples that were trained. Lightning would repeat them.
         global_batch: The samples of a step, on all workers together; None: what the program gives in the first world.
         name: Distinguishes trainings that share a folder; None: their order in the program does.
-        resume_from: A job whose checkpoints count while this one has none; None: the variable RAFTKV_RESUME_FROM.
+        resume_from: "latest", or a job whose checkpoints count while this one has none; None: the variable RAFTKV_RESUME_FROM.
         survivors_save: After a failure, a surviving worker saves its last finished step. True, or the seconds that this may take.
         keep_batch_size: Allows only sizes at which each worker gets the program's own batches; further nodes stay spares.
         final_stops: A training that the program has stopped stays stopped in later runs. False: it goes on, as after a time limit.
@@ -162,6 +163,7 @@ class RaftkvCallback(Callback):
         """Set from the restart until the epoch has reached this place."""
         self._named: Any = None
         """The checkpoint to load."""
+        self._means_last = False
         self._recorder: Recorder
         self._survivor: LightningSurvivor | None = None
         self._loaded_in: int | None = None
@@ -197,6 +199,7 @@ class RaftkvCallback(Callback):
 
     def _note_named(self, select: Any, *args: Any, **options: Any) -> Any:
         self._named = select(*args, **options)
+        self._means_last = "last" in (*args[1:2], options.get("ckpt_path"))
         return self._named
 
     def _choose(self) -> None:
@@ -207,9 +210,11 @@ class RaftkvCallback(Callback):
         folders = [each.dirpath for each in trainer.checkpoint_callbacks if getattr(each, "dirpath", None)]
         folder, named = _training_folder(trainer, folders), self._named is not None
         trained = trainer, trainer.lightning_module
-        saved = self._run.resume(
-            folder, trained=trained, patterns=_PATTERNS, other_folders=folders, named=named, find_named=lambda: self._named
-        )
+        path = str(self._named or "")
+        given = Named(path, means_last=self._means_last or posixpath.basename(path) == "last.ckpt")
+        saved = self._run.resume(folder, trained=trained, patterns=_PATTERNS, save_folders=folders, named=given)
+        if self._run.plain is not None:
+            self._named, named = self._run.plain.location, True
         if saved is not None:
             self._named, self._data.resumed = saved.location, saved.progress
         elif named and any(each.location == absolute(self._named) for each in self._run.saves.abandoned):
@@ -252,14 +257,6 @@ class RaftkvCallback(Callback):
     def on_fit_start(self, trainer: Trainer, _module: Any) -> None:
         self._run.note_launch(trainer.optimizers)
 
-    def _has_steps_left(self) -> bool:
-        trainer = self._trainer
-        if self._run.saves.has_ended_early or 0 <= self._max_steps <= trainer.global_step:
-            return False
-        if self._entering is None or trainer.max_epochs in {None, -1}:
-            return True
-        return bool(self._entering.epoch + self._entering.epoch_end_due < trainer.max_epochs)
-
     def _run_loop(self, run_loop: Any) -> None:
         trainer = self._trainer
         if self not in trainer.callbacks:  # a LearningRateFinder runs the loop with callbacks of its own
@@ -276,7 +273,6 @@ class RaftkvCallback(Callback):
                 self._watch_hooks()
         with self._data.returning_to_saved_size():
             self._data.check_schedulers()
-        self._run.check_relaunch(is_finished=not self._has_steps_left())
         self._run.begin_loop(trainer.global_step)
         self._run.stops.has_replaced_weights = self._changes.enter_context(
             closing(TrainedWeights(trainer.optimizers))

@@ -44,6 +44,11 @@ def has_claims(folder: str, job: str) -> bool:
     return storage.exists(storage.job_file(folder, "claims", job))
 
 
+def is_in_first_save(folder: str, job: str) -> bool:
+    """Whether the job has begun to save there, and no manifest has followed. A checkpoint without one may then be its own."""
+    return storage.exists(storage.job_file(folder, "first-save", job))
+
+
 class Fence:
     """One world's hold on a job's checkpoints in a folder."""
 
@@ -63,7 +68,8 @@ class Fence:
         self._claims_path = storage.job_file(folder, "claims", job)
         self._number_path = storage.job_file(folder, "world", job)
         """Has the `number` of the world that claimed last."""
-        self._has_claimed = False
+        self._first_save_path = storage.job_file(folder, "first-save", job)
+        self._has_claimed = self._has_saved = False
         self.number = token
         """For the names of checkpoints. `claim` raises it above the numbers of earlier clusters."""
         claims = self._claims()
@@ -92,6 +98,18 @@ class Fence:
             storage.write_file(self._claims_path, json.dumps(claims[-KEPT_CLAIMS:]).encode())
             storage.write_file(self._number_path, f"{self.number}\n".encode())
             self._has_claimed = True
+
+    def mark_first_save(self) -> None:
+        """For `is_in_first_save`."""
+        with suppress(OSError):
+            if not (self._has_saved or self._lost or storage.exists(self._first_save_path)):
+                storage.write_file(self._first_save_path, b"")
+
+    def end_first_save(self) -> None:
+        """A checkpoint has its manifest."""
+        if not self._has_saved and storage.exists(self._first_save_path):
+            manifest.remove(self._first_save_path)
+        self._has_saved = True
 
     def _claims(self) -> list[Claim]:
         kinds = Claim.__annotations__.values()

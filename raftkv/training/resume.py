@@ -2,8 +2,8 @@
 
 A training is identified by its job, its folder, and its name or its number in that folder. Its candidates are, the latest first:
 
-    1. the checkpoints whose manifests name it, except those that were discarded from the cluster's record, unfinished
-       ones, and those of survivors that the cluster has not accepted
+    1. the checkpoints whose manifests name it, except those that a client has discarded, those before its `Origin`,
+       unfinished ones, and those of survivors that the cluster has not accepted
     2. otherwise, those beside the record's latest checkpoint, if that is of an unfinished training at the same place in the
        program: the name of a folder may contain the time of the start
     3. for a program's first training, recorded checkpoints without a manifest, which earlier versions and `job.announce` leave
@@ -23,16 +23,17 @@ Without a usable checkpoint, a marked or scattered save stops the training only 
 
 import os
 import posixpath
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain, count
 
 from raftkv.errors import ConfigError
-from raftkv.training import manifest, rotated, storage
-from raftkv.training.manifest import OFFERED, START, Manifest, World
+from raftkv.training import manifest, storage
+from raftkv.training.manifest import OFFERED, START, Manifest, Origin, World
 
 RESUME_FROM = "RAFTKV_RESUME_FROM"
-"""The variable that names a job whose checkpoints a new job continues."""
+"""The variable that names a job whose checkpoints a launch continues, or LATEST."""
+LATEST = "latest"
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +54,8 @@ class Training:
     """Whether each worker loads the files of all others from the checkpoint's location. False: as on node-local disks."""
     names_checkpoint: bool = False
     """Whether the program names one. It may have moved the earlier saves there."""
+    has_consent: bool = False
+    """Whether RESUME_FROM is LATEST."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +69,10 @@ class Record:
     """The latest first."""
     latest_training: str = "1"
     """The name of the training that has saved `latest`."""
+    discarded: Mapping[int, int] = field(default_factory=dict)
+    """The cluster's revision at each explicit discard, by step."""
+    identity: str = ""
+    """As in `World`; known if there is a discard."""
 
     def has_refused(self, saved: Manifest) -> bool:
         """Whether it is unfinished, or a survivor's that has come too late. An accepted one is the latest until a world resumes."""
@@ -80,10 +87,17 @@ class Record:
         return os.path.realpath(saved.location) == os.path.realpath(self.latest)
 
     def has_discarded(self, saved: Manifest) -> bool:
-        """A record also lacks the checkpoints from before it was created, and the oldest ones."""
-        if saved.rejected:
+        """A later world may have saved the step again."""
+        if saved.rejected or saved.job_step in self.steps or saved.job_step not in self.discarded:
             return False
-        return saved.announced and saved.job_step not in self.steps and saved.job_step > min(self.steps, default=saved.job_step)
+        world = None if saved.launch is None else saved.launch.world
+        return world is None or world.identity != self.identity or world.token <= self.discarded[saved.job_step]
+
+    def may_have_discarded(self, saved: Manifest) -> bool:
+        """Up to 0.9, a discard left no trace but a gap. A record also lacks the steps from before it was created, and the oldest."""
+        if saved.origin is not None or saved.rejected or not saved.announced or self.has_discarded(saved):
+            return False
+        return saved.job_step not in self.steps and saved.job_step > min(self.steps, default=saved.job_step)
 
 
 @dataclass(slots=True)
@@ -93,7 +107,7 @@ class Choice:
     usable: list[Manifest] = field(default_factory=list)
     """The chosen checkpoint, then the older ones; empty: the training starts from nothing."""
     serial: int = 0
-    """The highest of the training."""
+    """The highest of the training, and of those of other jobs that have its folder and name."""
     others: list[Manifest] = field(default_factory=list)
     """The checkpoints of other jobs and trainings in the folder."""
     messages: list[str] = field(default_factory=list)
@@ -107,6 +121,13 @@ class Choice:
     """What is wrong with a checkpoint that would be a better choice; empty: there is none."""
     abandoned: list[Manifest] = field(default_factory=list)
     """Those from which the job has gone back to the training's start, while it has no later one."""
+    origin: Origin = field(default_factory=Origin)
+    """For the next checkpoints."""
+    plain: Manifest | None = None
+    """Without `usable`: a checkpoint without a manifest, which the framework loads as if the program had named it."""
+    compared: Manifest | None = None
+    """The checkpoint whose initial hyperparameters this launch must have."""
+    is_restart: bool = False
 
 
 def choose(training: Training, record: Record, is_of_this_run: Callable[[World], bool] = lambda _: True) -> Choice:
@@ -122,18 +143,15 @@ def choose(training: Training, record: Record, is_of_this_run: Callable[[World],
     stops = {each.location for each in revocable if _has_fallen(each, record, is_of_this_run)}
     nearby = [replace(each, ended="", ended_step=0, stopped_in=None) if each.location in stops else each for each in nearby]
     own = _own(training, nearby, record)
-    choice = Choice(serial=max((each.serial for each in own), default=0))
+    choice = Choice(serial=highest_serial(training, nearby, own))
     choice.others = [each for each in without(nearby, own) if each.is_in(training.folder)]
     is_alone = len(own) == len(nearby)
     own = _under_one_path(own, training.folder)
-    if training.folder and any(map(record.has_discarded, own)):
-        own = rotated.as_unannounced(training.folder, training.job, own)
     choice.completed = [each for each in own if each.location in marked and not each.unfinished]
     refused = [each for each in own if record.has_refused(each)]
     choice.skipped = [each for each in refused if _may_be_whole(each, record)]
     choice.refused = without(refused, choice.skipped)
-    counting = (each for each in without(own, refused) if not record.has_discarded(each))
-    candidates = sorted(counting, key=lambda each: (each.rejected, -each.serial))
+    candidates = _counting(choice, without(own, refused), training, record)
     if candidates and all(each.rejected and each.fallback_step == START for each in candidates):
         choice.abandoned = candidates
         choice.messages.append(f"training from the start again, because the job has gone back from step {candidates[0].step}")
@@ -147,12 +165,6 @@ def choose(training: Training, record: Record, is_of_this_run: Callable[[World],
     if training.number == 0 or not training.folder:
         newer = [] if record.latest else record.without_manifest
         candidates = sorted([*candidates, *newer], key=lambda each: -each.step) if newer else candidates
-    highest = max((each.serial for each in candidates), default=-1)
-    if discarded := [each for each in own if record.has_discarded(each) and not each.unfinished and each.serial > highest]:
-        choice.messages.append(
-            f"WARNING: skipping {max(discarded, key=lambda each: each.serial).location}, which was discarded from the job's record."
-            f" If the record is outdated instead, as after restoring a backup, remove it: raftkv job remove {training.job}"
-        )
     lost = [location for location in unreadable if _may_be_own(training, location, record, alone=is_alone)]
     _take_first_intact(choice, candidates, lost, training, record)
     if not choice.usable:
@@ -160,10 +172,66 @@ def choose(training: Training, record: Record, is_of_this_run: Callable[[World],
     return choice
 
 
-def saved_by(jobs: Sequence[str], training: Training) -> list[Manifest]:
-    """All manifests of these jobs in the training's folders, whether or not their checkpoints are usable."""
-    nearby, _ = _read_all([training.folder, *training.other_folders], "")
-    return [each for each in nearby if each.job in jobs]
+def _counting(choice: Choice, finished: list[Manifest], training: Training, record: Record) -> list[Manifest]:
+    """The candidates, the best first. Sets the origin of the choice."""
+    if (last := last_of(finished)) is not None:
+        choice.origin = last.origin or Origin()
+    current = [each for each in finished if each.serial > choice.origin.serial]
+    discarded = [*filter(record.has_discarded, current)]
+    doubtful = [] if training.has_consent else [*filter(record.may_have_discarded, current)]
+    candidates = sorted(without(current, discarded + doubtful), key=lambda each: (each.rejected, -each.serial))
+    highest = max((each.serial for each in candidates), default=-1)
+    if later := [each.location for each in doubtful if each.serial > highest]:
+        raise ConfigError(
+            f"the record of job {training.job} lacks {', '.join(later)}, which raftkv 0.9 or earlier has saved."
+            " If you have discarded that, move it out of its folder."
+            f" If you have restored the cluster or the folder from a backup, set {RESUME_FROM}={LATEST}"
+        )
+    choice.messages += [f"skipping {each.location}, which was discarded" for each in discarded if each.serial > highest]
+    return candidates
+
+
+def own_and_nearby(training: Training, record: Record) -> tuple[list[Manifest], list[Manifest]]:
+    """The training's manifests, whether or not their checkpoints are usable, and all in its folders and beside the recorded one."""
+    nearby, _ = _read_all([training.folder, *training.other_folders] if training.folder else [], record.latest)
+    return _own(training, nearby, record), nearby
+
+
+def last_of(checkpoints: Iterable[Manifest]) -> Manifest | None:
+    """The one that was saved last, among those of a training. A copy has the serial number of its original."""
+    finished = (each for each in checkpoints if not each.unfinished or each.progress.workers)
+    return max(finished, key=lambda each: (each.serial, each.succeeded, not each.is_copy), default=None)
+
+
+def highest_serial(training: Training, nearby: Sequence[Manifest], own: Sequence[Manifest]) -> int:
+    """For `Choice.serial`."""
+    same = (each for each in nearby if each.training == training.name and each.is_in(training.folder))
+    return max((each.serial for each in chain(own, same)), default=0)
+
+
+def latest_job(training: Training, checkpoints: Sequence[Manifest]) -> str:
+    """The job that has saved the latest of them. If that is unknown, this job if it has one; otherwise it raises ConfigError."""
+    same = [each for each in checkpoints if each.training == training.name and not each.unfinished]
+    if ordered := [each for each in same if each.origin is not None]:
+        return max(ordered, key=lambda each: (each.serial, each.job == training.job)).job
+    jobs = sorted({each.job for each in same})
+    if training.job in jobs or not jobs:
+        return training.job
+    if len(jobs) > 1:
+        raise ConfigError(
+            f"raftkv 0.9 or earlier has saved the jobs {' and '.join(jobs)} in {training.folder}, so the latest checkpoint is"
+            f" unknown. Set {RESUME_FROM} to one of these names"
+        )
+    return jobs[0]
+
+
+def mark_succeeded(job: str, folder: str) -> None:
+    """Sets `succeeded` on the last checkpoint of each training that the job has in a folder."""
+    of_job = [each for each in manifests_in(folder) if each.job == job and each.is_in(folder) and not each.unfinished]
+    for name in {each.training for each in of_job}:
+        last = last_of(each for each in of_job if each.training == name)
+        if last is not None and not last.succeeded:
+            replace(last, succeeded=True).write()
 
 
 def _under_one_path(checkpoints: list[Manifest], folder: str) -> list[Manifest]:
@@ -288,7 +356,7 @@ def warning_about(training: Training, others: Sequence[Manifest], unknown: Seque
         latest = max(foreign, key=lambda each: each.step)
         return (
             f"{start} checkpoints of job {latest.job}, up to step {latest.step}. They are kept."
-            f" To continue that training, start a job with {RESUME_FROM}={latest.job} before this one saves a checkpoint"
+            f" To continue that training, set {RESUME_FROM}={latest.job} before this job saves a checkpoint"
         )
     if unknown:
         return f"{start} checkpoints without a manifest, such as {unknown[-1]}. They are kept. To continue, name one in the program"

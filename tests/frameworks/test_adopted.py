@@ -54,4 +54,3 @@ def test_named_job_continues_after_a_launch_without_adoption_and_then_from_its_o
             node = nodes.start("--standalone", 0, adopt, program="train.py", STEPS=steps)
             assert node.process.wait(400) == 0
             assert "".join(node.said(r"trained (\d)\.")) == trained
-        assert len(node.said("saved outside the job")) == 1

@@ -263,16 +263,3 @@ def test_a_size_that_has_failed_is_left_out_of_the_limit_of_the_next_world(endpo
     assert "needs 1 or 2 or 4 workers" in job.run(1, notice=1).output
     job.run(2, fails=True, before_optimizer=lambda _: 1 / 0)
     assert "needs 1 or 4 workers" in job.run(1).output
-
-
-# --- outside a job, and other versions
-
-
-def outside_a_job():
-    del os.environ["RAFTKV_JOB"]
-    for _ in range(2):
-        list(checkpoint.steps({}, "saved", total=2, every=1))
-
-
-def test_a_loop_outside_a_job_reports_once_that_it_saves_nothing(endpoints, tmp_path):
-    assert Job(endpoints, tmp_path, outside_a_job).run(2).output.count("neither loads nor saves") == 1

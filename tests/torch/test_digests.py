@@ -62,7 +62,7 @@ def test_forgotten_optimizer_is_refused_and_the_way_out_works(tmp_path, monkeypa
     ],
 )
 def test_change_that_may_be_intended_is_reported(capsys, saved, live, message):
-    verify(Digests.of({"it": saved}), {"it": live}, [])
+    verify(Digests.of({"it": saved}), {"it": live})
     assert message in capsys.readouterr().err
 
 

@@ -11,12 +11,12 @@ import pytest
 
 from raftkv.clock import ManualClock
 from raftkv.errors import ConfigError
-from raftkv.training import manifest, rotated
+from raftkv.training import manifest
 from raftkv.training.batches import Batching
 from raftkv.training.fence import Fence
 from raftkv.training.late_files import Wait
-from raftkv.training.manifest import START, Manifest, Progress, World
-from raftkv.training.resume import Record, Training, choose, choose_from_other_job, free_location, warning_about
+from raftkv.training.manifest import START, Launch, Manifest, Origin, Progress, World
+from raftkv.training.resume import Record, Training, choose, choose_from_other_job, free_location, latest_job, warning_about
 
 
 def save(folder, step, job="run", training="1", **others):
@@ -57,21 +57,44 @@ def test_a_job_finds_its_checkpoints_without_a_record_also_in_a_moved_folder(tmp
     assert chosen(shutil.move(tmp_path / "old [1]", tmp_path / "new")) == 20
 
 
-def test_a_checkpoint_from_an_outage_counts_and_a_discarded_one_does_not(tmp_path):
+def test_only_an_explicit_discard_discards(tmp_path):
     record = record_of(save(tmp_path, 10))
     save(tmp_path, 30)
-    assert chosen(tmp_path, record) == 10
-    save(tmp_path, 20, serial=31, announced=False)
-    assert chosen(tmp_path, record) == 20
+    assert chosen(tmp_path, record) == 30, "as after a restore of the cluster"
+    assert chosen(tmp_path, replace(record, discarded={30: 7})) == 10
+    assert chosen(tmp_path, Record(discarded={10: 7, 30: 7})) is None
 
 
-def test_a_checkpoint_that_an_outdated_record_lacks_is_not_skipped_in_silence(tmp_path):
-    record, training = record_of(recorded := save(tmp_path, 10)), Training("run", str(tmp_path), "1", 0)
-    later = save(tmp_path, 30)
-    assert f"skipping {later.location}" in choose(training, record).messages[0]
-    shutil.rmtree(recorded.location)
-    with pytest.raises(ConfigError, match="raftkv job remove run"):
+@pytest.mark.parametrize(("world", "step"), [(("a", 8), 30), (("a", 7), 10), (("b", 8), 10)])
+def test_a_discard_spares_only_the_save_of_a_later_world_of_its_cluster(tmp_path, world, step):
+    record = replace(record_of(save(tmp_path, 10)), discarded={30: 7}, identity="a")
+    save(tmp_path, 30, launch=Launch("", {}, World(2, world[1], "node", 0, world[0])))
+    assert chosen(tmp_path, record) == step
+
+
+def test_a_checkpoint_that_release_0_9_would_call_discarded_needs_a_choice(tmp_path):
+    record, training = record_of(save(tmp_path, 10, origin=None)), Training("run", str(tmp_path), "1", 0)
+    later = save(tmp_path, 30, origin=None)
+    with pytest.raises(ConfigError, match=f"lacks {later.location}.*move it out.*RAFTKV_RESUME_FROM=latest"):
         choose(training, record)
+    assert choose(replace(training, has_consent=True), record).usable[0].step == 30
+    save(tmp_path, 20, serial=31)
+    assert [each.step for each in choose(training, record).usable] == [20, 10]
+
+
+def test_the_checkpoints_that_a_training_has_left_behind_are_no_fallback(tmp_path):
+    save(tmp_path, 4), save(tmp_path, 8)
+    saved = save(tmp_path, 6, serial=9, origin=Origin(8))
+    assert choose(Training("run", str(tmp_path), "1", 0), Record()).usable == [saved]
+
+
+def test_the_latest_job_of_a_folder_is_not_guessed(tmp_path):
+    training, old = Training("new", str(tmp_path), "1", 0), [save(tmp_path, 4, job, origin=None) for job in "ab"]
+    assert latest_job(training, old[:1]) == "a"
+    assert latest_job(replace(training, job="b"), old) == "b"
+    assert latest_job(replace(training, job="b"), [*old, save(tmp_path, 2, "c", serial=5)]) == "c"
+    with pytest.raises(ConfigError, match="jobs a and b"):
+        latest_job(training, old)
 
 
 def test_trainings_have_their_own_checkpoints(tmp_path):
@@ -275,13 +298,6 @@ def test_files_that_never_arrive_delay_a_process_once(monkeypatch):
     monkeypatch.setenv("RAFTKV_STORAGE_TIMEOUT", "long")
     with pytest.raises(ConfigError, match="write seconds"):
         Wait()
-
-
-def test_a_rotated_checkpoint_from_a_backup_counts_and_a_discarded_one_does_not(tmp_path):
-    record = record_of(save(tmp_path, 2))
-    rotated.add(str(tmp_path), "run", [save(tmp_path, 8)])
-    save(tmp_path, 10)
-    assert chosen(tmp_path, record) == 8
 
 
 @pytest.mark.parametrize(("state", "is_kept"), [("", False), ('{"global_', False), ("{}", True)])

@@ -11,7 +11,11 @@ from typing import NamedTuple, Self
 from raftkv.client.jobs.calls import HISTORY, LOOK, JobClient
 from raftkv.pb import rendezvous as pb
 
-AGENT_START = "RAFTKV_AGENT_START"
+AGENT_START = "RAFTKV_AGENT_JOIN"
+SUBMISSION = "RAFTKV_SUBMISSION"
+"""From the agent: a digest of its scheduler_job, or else of its scheduler's id; empty: it has neither."""
+ALLOCATION = "allocation-"
+"""Precedes that digest for a job of Slurm, PBS or LSF, in which people run one launch after another."""
 FIRST_SPECIAL_STEP = 0xFFFFFFF0
 """From here on, the ids stand for the batch script, an interactive shell and the like."""
 RECORD_POLLS = 25
@@ -23,19 +27,18 @@ _PARENT, _START_TIME = 1, 19
 class AgentStart(NamedTuple):
     """How an agent has entered its job. By that, its workers distinguish a new launch from a restart."""
 
-    round: int
+    revision: int
+    """Of the cluster, at the agent's first join. Unlike the numbers of rounds, revisions do not go back at a restore."""
+    token: int
+    """Of the world that was running then; 0: none was."""
     step: int
-    """With `round`: of the job, at the agent's first join."""
+    """Of the job, then."""
     attempt: int
     """The scheduler's count of retries."""
-    is_rerun: int
-    """1 if it has reopened the job for rerun=true."""
-    first_world: int = 0
-    """The first round in which it has had a rank."""
 
-    def has_seen(self, round_number: int, recorded_step: int) -> bool:
-        """Whether it has joined before a save. The round alone proves nothing, because a killed world lasts until its leases end."""
-        return self.first_world <= round_number or (self.round, self.step) < (round_number, recorded_step)
+    def has_seen(self, token: int, recorded_step: int) -> bool:
+        """Whether it has joined before a save of that world. A killed world lasts until its leases end, but records no further step."""
+        return self.revision <= token or (self.token == token and self.step < recorded_step)
 
     def environment(self) -> dict[str, str]:
         """For the agent's workers."""

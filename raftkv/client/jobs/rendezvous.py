@@ -20,12 +20,12 @@ from raftkv.client.jobs.calls import (
     JobStepsWatch,
     barrier_request,
     change,
-    discard_checkpoint,
     latest_checkpoint,
     reopen_job,
     wait_at_barrier,
 )
 from raftkv.client.jobs.config import JobConfig
+from raftkv.client.jobs.discards import discard_checkpoint
 from raftkv.client.jobs.participant import DEFAULT_TTL_S, DISCONNECT_GRACE_S, Participant
 from raftkv.client.jobs.settings import split
 from raftkv.client.transport.dispatcher import CallDispatcher

@@ -12,14 +12,13 @@ import torch.distributed.checkpoint as dcp
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from raftkv.client.jobs.worker import place_from
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters.accelerate_loops import check_schedulers
 from raftkv.torch._loop.agreement import world_rank, world_size
 from raftkv.torch._loop.async_saves import AsyncSaves, can_save_async, group_for_saves
 from raftkv.torch._loop.draws import Draws
 from raftkv.torch._loop.generators import get_states, set_states
-from raftkv.torch._loop.program import absolute, in_job, log
+from raftkv.torch._loop.program import absolute, log, this_program
 from raftkv.torch._loop.records import record_checkpoint
 from raftkv.torch._loop.sampler import ElasticSampler, first_batching, warn_of_other_batches
 from raftkv.torch._loop.shared_folder import reporting_free_space, warn_unless_shared
@@ -72,15 +71,15 @@ class CustomLoop:
         self.step = 0
         self.batches: list[tuple[Any, float]] = []
 
-    def alone(self, total: int, first: int = 0) -> Generator[int, None, None]:
+    def _read(self, total: int, first: int) -> Generator[int, None, None]:
         """Yields the steps, and reads their batches."""
         reading = None if self.sampler is None else self.sampler.read(self._loader, first)
         for step in range(first, total):
             self.step, self.batches = step, [] if reading is None else next(reading)
             yield step
 
-    def in_job(self, total: int, every: int, name: str | None, resume_from: str | None) -> Generator[int, None, None]:
-        """As `alone`, from the latest checkpoint and with saves."""
+    def steps(self, total: int, every: int, name: str | None, resume_from: str | None) -> Generator[int, None, None]:
+        """Yields the steps after the latest checkpoint, and saves between them."""
         end_survivors()
         use_device_of(self._state)
         check_support(self._state)
@@ -95,7 +94,7 @@ class CustomLoop:
                     self._save(run)  # a failure has prevented this save, and survivors have passed their state on
                 elif 0 < saved_step == total:  # no save follows
                     run.record_completed()
-                for step in self.alone(total, first := run.step):
+                for step in self._read(total, first := run.step):
                     self._begin_step(run)
                     yield step
                     self.end_step(run)
@@ -124,10 +123,11 @@ class CustomLoop:
 
     def _resume(self, run: TrainingRun, total: int) -> int:
         """Returns the step of the latest regular checkpoint. Survivors may be further."""
-        saved = run.resume(self._options.folder, trained=holders_of(self._state), limit=total, patterns=PATTERNS)
-        warn_unless_shared(run.training.folder)
         run.note_launch(self._optimizers())
-        run.check_relaunch(is_finished=saved is not None and saved.step >= total)
+        saved = run.resume(self._options.folder, trained=holders_of(self._state), limit=total, patterns=PATTERNS)
+        if saved is None and (saved := run.plain) is not None:
+            log(f"resuming after step {saved.step} from {saved.location}")
+        warn_unless_shared(run.training.folder)
         if self.sampler is not None:
             split = self.sampler.split
             batch_size = split.batch_size if self.sampler.has_batch_size else 1  # without one, any equal batches are its own
@@ -156,7 +156,7 @@ class CustomLoop:
         )
         kept = self.survivors.restore(run, self._verified, saved)
         if kept is not None:
-            _warn_of_other_size(kept.workers, self.sampler)
+            _check_size(self._verified, kept.workers, self.sampler)
             return kept
         return Restored(0, 0, {}) if saved is None else load_state(self._verified, saved, self.sampler, {})
 
@@ -224,7 +224,7 @@ class CustomLoop:
             return
         _finish_write(partial(dcp.save, values, checkpoint_id=location), location)
         with reporting_free_space(location):
-            run.saves.add(record_checkpoint(run.client, saved, writes=run.saves.writes))
+            run.saves.add(record_checkpoint(saved, writes=run.saves.writes))
         self._rotate(run)
 
     def _collect(self, run: TrainingRun, *, wait: bool) -> None:
@@ -245,7 +245,7 @@ def load_state(verified: VerifiedState, saved: Manifest, sampler: ElasticSampler
     """The load of `checkpoint.steps` and of `checkpoint.load`. `options` go to torch's `load`."""
     _check_samples(saved.progress, sampler)
     drawn = verified.load(saved.location, saved.step, options)
-    _warn_of_other_size(saved.progress.workers, sampler)
+    _check_size(verified, saved.progress.workers, sampler)
     return Restored(saved.step, saved.progress.workers, drawn)
 
 
@@ -256,15 +256,11 @@ def _check_samples(resumed: Progress, sampler: ElasticSampler | None) -> None:
             raise ConfigError(f"cannot resume with {sampler.fingerprint}: the checkpoint has {resumed.order}")
 
 
-def _warn_of_other_size(workers: int, sampler: ElasticSampler | None) -> None:
+def _check_size(verified: VerifiedState, workers: int, sampler: ElasticSampler | None) -> None:
     if workers in {0, world_size()}:
         return
     if sampler is None:
-        log(
-            f"WARNING: the number of workers has changed from {workers} to {world_size()}. If the samples of a step"
-            " depend on it, some are now repeated or skipped: choose them with an ElasticSampler, or keep the size"
-            " with a fixed --nnodes"
-        )
+        verified.check_samples(workers)
     else:
         replicas = max(1, workers * sampler.split.workers // world_size())
         warn_of_other_batches(sampler.split, replace(sampler.split, workers=replicas))
@@ -275,8 +271,12 @@ def location_of(folder: str | os.PathLike[str], step: int, training: str, world:
 
     Tokens begin anew on another cluster, and a folder may have several trainings, so a name can be taken.
     """
-    location = f"{absolute(folder).rstrip('/')}/step-{step:08}-world-{world}"
-    return free_location(location, place_from().job, training, marker=".metadata") if in_job() else location
+    return free_location(first_location(folder, step, world), this_program().place.job, training, marker=".metadata")
+
+
+def first_location(folder: str | os.PathLike[str], step: int, world: int) -> str:
+    """As `location_of`, whether or not the name is taken."""
+    return f"{absolute(folder).rstrip('/')}/step-{step:08}-world-{world}"
 
 
 def _finish_write(write: Callable[[], object], location: str) -> None:

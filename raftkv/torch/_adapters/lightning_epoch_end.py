@@ -3,8 +3,7 @@
 the error is one of I/O                                                as the last row
 the checkpoint before is intact                                        the job goes back to it
 the first epoch has none, and steps follow                             the job goes back to its start, once
-otherwise                                                              a warning for the module's `on_train_epoch_end`,
-                                                                       and an ordinary failure for any other hook
+otherwise                                                              an ordinary failure
 
 Once the end has also failed in a world that had trained the last batch, an ordinary failure takes the place of going back.
 """
@@ -13,12 +12,15 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from raftkv.errors import RaftKVError
+from raftkv.errors import ConfigError, RaftKVError
 from raftkv.torch._loop.agreement import causes_of, is_peer_failure
+from raftkv.torch._loop.digests import is_exempt, way_out
 from raftkv.torch._loop.patching import replaced
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.training import TrainingRun
 
+HOOK = "on_train_epoch_end"
+"""In the variable UNVERIFIED: an error in that hook of the module is only logged."""
 _OF_TORCH_FILES = ("PytorchStream", "inline_container.cc", "cannot be opened", "Parent directory")
 """`torch.save` and `torch.load` report errors of I/O as RuntimeErrors with these texts."""
 
@@ -79,9 +81,12 @@ class ResumedEpochEnd:
         except Exception as error:
             if is_peer_failure(error) or self._fallback_after(error) is not None:
                 raise
-            log(
-                f"WARNING: on_train_epoch_end has failed for the epoch whose batches were trained before the restart: {error!r}"
-            )
+            text = f"on_train_epoch_end has failed for the epoch whose batches were trained before the restart: {error!r}"
+            if not is_exempt(HOOK):
+                raise ConfigError(
+                    f"{text}. Let it handle an epoch without batches. To go on without the rest of it, {way_out([HOOK])}"
+                ) from error
+            log(text)
 
     def _fallback_after(self, error: Exception) -> int | None:
         return self._fallback() if _is_of_program(error) else None

@@ -136,7 +136,7 @@ class Recorder:
         if self._async is not None:
             self._async.saved(saved)
             return
-        saves.add(record_checkpoint(self._run.client, saved, writes=saves.writes))
+        saves.add(record_checkpoint(saved, writes=saves.writes))
         if saves.writes:
             saves.remove_orphans(posixpath.dirname(saved.location))
 

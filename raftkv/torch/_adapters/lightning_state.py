@@ -11,6 +11,7 @@ from lightning.pytorch.callbacks import BaseFinetuning
 from lightning.pytorch.strategies import DDPStrategy, SingleDeviceStrategy
 from torch import Tensor
 
+from raftkv.errors import ConfigError
 from raftkv.torch._adapters import lightning_private as private
 from raftkv.torch._loop import generators
 from raftkv.torch._loop.agreement import from_all_workers, world_rank, world_size
@@ -172,7 +173,7 @@ class TrainerState:
         else:
             live = self._live()
             names = self._expected.entries.keys() - self._loaded - self._left_out(live["model"])
-            verify(self._expected.only(names), live, trainer.optimizers)
+            verify(self._expected.only(names), live)
         return generators.continued(self._drawn, trainer.global_step)
 
     def keep_schedule(self) -> None:
@@ -195,7 +196,7 @@ class TrainerState:
             self._before_hook = Digests.of(self._watched())
 
     def after_epoch_start(self) -> None:
-        """Undoes what the repeated hook has changed in the schedule, and warns of its other changes to the saved state."""
+        """Undoes what the repeated hook has changed in the schedule, and raises ConfigError for its other changes to the saved state."""
         restore, self._restore_schedule = self._restore_schedule, None
         if restore is None:
             return
@@ -207,9 +208,9 @@ class TrainerState:
         if self._expected is not None and "model" in values:
             names |= saved.entries.keys() - self._left_out(values["model"])
         if changed := [name for name in changed if name in names and name not in of_schedule]:
-            log(
-                f"WARNING: on_train_epoch_start has run again after the resume and has changed {listed(changed)}, so the training"
-                " differs. Compute such values from current_epoch, or keep in a state_dict that the hook has run."
+            raise ConfigError(
+                f"on_train_epoch_start has run again after the resume and has changed {listed(changed)}, so the training would"
+                " differ. Compute such values from current_epoch, or keep in a state_dict that the hook has run."
                 f" If the change is intended, {way_out(changed)}"
             )
 

@@ -24,6 +24,7 @@ from transformers.trainer_utils import has_length
 
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters import transformers_private as private
+from raftkv.torch._loop.digests import SAMPLES, is_exempt, way_out
 from raftkv.torch._loop.patching import is_older
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.sampler import (
@@ -191,8 +192,11 @@ class TrainerData:
     def _check(self, loader: Any, resumed: Progress) -> None:
         assert self._resumed is not None
         now, step = self.progress, self._resumed.step
-        if resumed.epoch_steps not in {0, now.epoch_steps}:
-            log(f"WARNING: an epoch had {resumed.epoch_steps} steps, and now has {now.epoch_steps}, so the next samples differ")
+        if resumed.epoch_steps not in {0, now.epoch_steps} and not is_exempt(SAMPLES):
+            raise ConfigError(
+                f"an epoch had {resumed.epoch_steps} steps, and now has {now.epoch_steps}, so the next samples would differ."
+                f" Use the same data. To accept that, {way_out([SAMPLES])}"
+            )
         if not now.epoch_steps and resumed.epoch and not resumed.epoch_step:
             raise ConfigError(
                 f"cannot resume: an earlier raftkv has saved no position in this pass over the stream. {_OPT_OUT}"

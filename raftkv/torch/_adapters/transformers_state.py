@@ -61,7 +61,7 @@ def load_and_verify(trainer: Trainer, load: Callable[[str | None], None], checkp
         log(f"the state is not verified, because {library} saves and loads it")
         return
     saved = from_first_worker(lambda: Digests.read(str(checkpoint)))
-    verify(saved, _state(trainer, trainer.model.state_dict()), [trainer.optimizer])
+    verify(saved, _state(trainer, trainer.model.state_dict()))
 
 
 def _state(trainer: Trainer, weights: dict[str, Any]) -> dict[str, Any]:

@@ -339,6 +339,9 @@ class RaftkvRendezvous(RendezvousHandler):
         """Leaves the job first, because the other nodes wait for that. Idempotent. `unknown`: as for the outcome's file."""
         self._store.end_round()
         self._membership.leave()
+        self._membership.folders.close(
+            self._job, has_succeeded=self._hooks is not None and self._hooks.state is State.SUCCEEDED
+        )
         self._exits.write_file(self._membership.status, unknown=unknown)
         if self._hooks is not None:
             self._hooks.dismiss_workers()

@@ -22,6 +22,8 @@ from typing import Literal, NamedTuple
 
 from torch.distributed.elastic.agent.server.api import SimpleElasticAgent
 
+from raftkv.client.jobs.attempts import ALLOCATION
+
 MAX_ARGUMENTS = 100
 """Further ones share a digest."""
 SCHEDULER_JOBS = ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID")
@@ -67,6 +69,13 @@ def submission() -> str:
         if found and (scheduler.is_above_slurm or not scheduler_job()):
             return _digest(found[0], size=8)
     return ""
+
+
+def submission_for_workers(given_job: str) -> str:
+    """The value of the variable SUBMISSION. `given_job`: the option scheduler_job."""
+    if given_job:
+        return _digest(given_job, size=8)
+    return submission() or (scheduler_job() and ALLOCATION + _digest(scheduler_job(), size=8))
 
 
 class Program(NamedTuple):

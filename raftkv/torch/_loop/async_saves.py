@@ -78,7 +78,7 @@ class AsyncSaves:
 
         def record() -> tuple[Manifest, bool]:
             written()
-            return announce_checkpoint(run.client, saved, writes=run.saves.writes)
+            return announce_checkpoint(saved, writes=run.saves.writes)
 
         self._pending.append(self._background.submit(record))
         self.step = run.step

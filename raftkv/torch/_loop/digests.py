@@ -20,18 +20,16 @@ import heapq
 import json
 import os
 import pickle
-import re
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
-from itertools import compress, islice
+from itertools import chain, islice
 from typing import Any
 
 import torch
 from torch import Tensor
 from torch.nn import Parameter
-from torch.optim import Optimizer
 from xxhash import xxh3_64_hexdigest
 
 from raftkv.client.jobs.worker import UNVERIFIED
@@ -39,21 +37,20 @@ from raftkv.errors import ConfigError
 from raftkv.torch._loop.agreement import any_worker, from_all_workers, sum_of_workers, world_rank, world_size
 from raftkv.torch._loop.generators import state_of_generator
 from raftkv.torch._loop.program import log
-from raftkv.torch._loop.state import address_of, is_stateful, moments_of, parts_of, values_of
+from raftkv.torch._loop.state import is_stateful, values_of
 from raftkv.torch._loop.tensor_hashes import fingerprints_of, hash_of
-from raftkv.torch._loop.torch_private import has_step_hooks
 from raftkv.training import storage
 from raftkv.training.late_files import DIGESTS
 
 FILE = DIGESTS
 """In the folder of a checkpoint. The manifest has its checksum, and stays small because each resume reads all manifests."""
 COUNT, VALUE, OBJECT, GENERATOR, SHARD = "count", "value", "object", "generator", "shard"
+SAMPLES = "samples"
+"""In the variable UNVERIFIED: a resume may skip or repeat samples."""
 NAMED_ENTRIES = 5
 """In a message."""
 SHARD_HASH_DIGITS = 10
 """Hexadecimal. The sum over eight million ranks fits into 63 bits."""
-_MOMENT = re.compile(r"^optimizers\.\d+\.\d+\.")
-"""In the digests of Lightning."""
 _SCALARS = frozenset({int, float, bool, str, bytes, type(None)})
 
 
@@ -158,19 +155,17 @@ class Digests:
         return Digests(self.workers, entries, *lists)
 
 
-def verify(saved: Digests | None, values: Any, holders: list[object], *, by_rank: bool = False, alone: bool = False) -> None:
+def verify(saved: Digests | None, values: Any, *, by_rank: bool = False, alone: bool = False) -> None:
     """Compares a state that was just loaded with its digests, and logs what it cannot verify.
 
     Args:
         saved: None if the checkpoint has no digests.
         values: As for `Digests.of`. Entries that were not saved are ignored.
-        holders: The optimizers of the state, or objects that have them as attributes.
         by_rank: Whether each rank has got its own values. Otherwise it may have those of any rank.
         alone: Otherwise this is a collective call.
 
-
     Raises:
-        ConfigError: A trained parameter or a moment differs. Any other difference is a warning, because it may be intended.
+        ConfigError: An entry differs.
     """
     if saved is None:
         log("the state is not verified, because the checkpoint has no digests")
@@ -187,35 +182,15 @@ def verify(saved: Digests | None, values: Any, holders: list[object], *, by_rank
             unverified.append(name)
         else:
             changed.append(name)
-    tensors = [name for name in changed if not min(saved.distinct(name)).startswith((COUNT, VALUE))]
-    wrong = [*compress(tensors, _are_trained(tensors, live, entries, holders))]
     if not alone:  # the ranks may have different entries
-        wrong = from_all_workers(wrong, lambda everyone: max(everyone, key=len))
-    if wrong:
-        raise ConfigError(
-            f"the load has not restored {listed(wrong)}: the values differ from those that were saved. Check that"
-            f" load_state_dict restores all that state_dict returns. If the change is intended, {way_out(wrong)}"
-        )
+        changed = from_all_workers(changed, lambda everyone: [*dict.fromkeys(chain(*everyone))])
     if changed:
-        text = f"WARNING: the load has not restored {listed(changed)}. If the change is intended, {way_out(changed)}"
-        log(text, on_any_worker=alone)
+        raise ConfigError(
+            f"the load has not restored {listed(changed)}: the values differ from those that were saved. Check that"
+            f" load_state_dict restores all that state_dict returns. If the change is intended, {way_out(changed)}"
+        )
     if unverified:
         log(f"not verified, because of another dtype or sharding, an unknown class, or {UNVERIFIED}: {listed(unverified)}")
-
-
-def _are_trained(names: list[str], live: Digests, entries: dict[str, Any], holders: list[object]) -> Iterator[bool]:
-    """For each entry, whether an optimizer changes it. A moment that no rank has got is known by its name."""
-    addresses: set[int] = set()
-    for optimizer in filter(has_step_hooks, parts_of(holders, Optimizer)):
-        parameters = [each for group in optimizer.param_groups for each in group["params"] if each.requires_grad]
-        addresses.update(map(address_of, (*parameters, *moments_of(optimizer))))
-    addresses.discard(0)
-    of_optimizers = tuple({f"{name.partition('.param_groups.')[0]}.state." for name in entries if ".param_groups." in name})
-    for name in names:
-        if name in live.entries:
-            yield address_of(entries.get(name)) in addresses
-        else:
-            yield name.startswith(of_optimizers) or bool(_MOMENT.match(name))
 
 
 def _is_restored(name: str, saved: Digests, live: Digests, *, by_rank: bool) -> bool:

@@ -61,7 +61,7 @@ class Growth:
         )
         if self._program.sizes:  # the next world sets its own limit again, which must leave this size out
             self._note_failure(saved.location)
-        self._program.client.job().limit_sizes(sorted(sizes))
+        self._program.job.limit_sizes(sorted(sizes))
 
     def _note_failure(self, location: str) -> None:
         """Reads the manifest again, because a repeated evaluation may have replaced the checkpoint."""

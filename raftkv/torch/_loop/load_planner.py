@@ -23,9 +23,9 @@ from torch import Tensor
 from torch.distributed.checkpoint.stateful import Stateful
 from torch.optim import Optimizer
 
+from raftkv.errors import ConfigError
 from raftkv.torch._loop.devices import on_own_device, own_device
-from raftkv.torch._loop.digests import entries_of
-from raftkv.torch._loop.program import log
+from raftkv.torch._loop.digests import entries_of, is_exempt, listed, way_out
 from raftkv.torch._loop.rank_values import with_own
 from raftkv.torch._loop.state import State, filled, holders_of, parts_of
 from raftkv.torch._loop.torch_private import flatten_state_dict, set_element
@@ -57,7 +57,13 @@ def load_checkpoint(
     loaded = {key: each for key, each in current.items() if str(key) not in own}
     with ExitStack() as afterwards:
         planner = options.pop("planner", None) or _Planner({key: state[key] for key in loaded}, afterwards, forms or Forms())
-        dcp.load(loaded, checkpoint_id=location, planner=planner, **options)
+        try:
+            dcp.load(loaded, checkpoint_id=location, planner=planner, **options)
+        except dcp.CheckpointException as error:
+            for cause, _ in error.failures.values():
+                if isinstance(cause, ConfigError):  # of the planner
+                    raise cause from None
+            raise
         loaded = with_own(current | loaded, own)
         names = {name for name, _ in entries_of(loaded)}
         for key in stateful:
@@ -100,10 +106,11 @@ class _Planner(dcp.DefaultLoadPlanner):
         """Runs on the first worker, with the plans of all."""
         paths = self.metadata.planner_data or {}
         loaded = {*self.state_dict, *(item.storage_index.fqn for plan in plans for item in plan.items)}
-        if lost := sorted(name for name, path in paths.items() if name not in loaded and path[0] in self._holders):
-            log(
-                f"WARNING: {len(lost)} of the checkpoint's entries are not loaded, such as {lost[0]}, because the state does not"
-                " have them yet. Create them before the training begins"
+        missing = (name for name, path in paths.items() if name not in loaded and path[0] in self._holders)
+        if lost := sorted(name for name in missing if not is_exempt(name)):
+            raise ConfigError(
+                f"the state lacks {listed(lost)} of the checkpoint, so the load cannot restore that. Create these entries before"
+                f" the training begins. To go on without them, {way_out(lost)}"
             )
         return super().create_global_plan(plans)
 

@@ -8,18 +8,20 @@ import uuid
 from collections import Counter, deque
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
+from raftkv import __version__
 from raftkv.client import BlockingClient, Put, Version
+from raftkv.client.jobs import discards
 from raftkv.client.jobs.attempts import parent_process, process_identity, slurm_attempt
 from raftkv.client.jobs.calls import change
 from raftkv.client.jobs.config import PREFIX
 from raftkv.client.jobs.worker import ADOPTING_AGENT, JOB, TOKEN, Place, adopted_member, place_from
 from raftkv.client.loop_thread import run_on_loop
-from raftkv.errors import RaftKVError
+from raftkv.errors import ConfigError, JobNotFoundError, RaftKVError
 from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.round_end.compat import end_of
@@ -27,7 +29,7 @@ from raftkv.torch._loop.agreement import from_first_worker, world_rank
 from raftkv.training import storage
 from raftkv.training.fence import Claim, Fence, ManifestFence
 from raftkv.training.late_files import Wait
-from raftkv.training.manifest import World
+from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress, World
 from raftkv.training.resume import Record
 
 EXIT_WAIT_S = 30.0
@@ -60,6 +62,34 @@ def connect() -> BlockingClient:
     if (member := adopted_member()) is not None:
         return BlockingClient(member.endpoints, tls=member.tls, timeout=math.inf)
     return BlockingClient(timeout=math.inf)
+
+
+def _read_checkpoints(client: BlockingClient, job: str) -> Record:
+    rendezvous = client.rendezvous(job)
+    try:
+        latest = rendezvous.latest(rank=0)
+    except JobNotFoundError:
+        latest = None
+    if latest is None:
+        return Record()
+    if (shard := latest.shards[0]).data.startswith(HAS_MANIFEST):
+        steps = frozenset(each.step for each in rendezvous.checkpoints())
+        return Record(steps, shard.location, latest_training=shard.data.removeprefix(HAS_MANIFEST))
+    recorded = rendezvous.checkpoints(shards=True)
+    plain = [
+        Manifest(each.shards[0].location, each.step, job, job_step=each.step, progress=Progress(workers=len(each.shards)))
+        for each in recorded
+        if not each.shards[0].data.startswith(HAS_MANIFEST)
+    ]
+    return Record(frozenset(each.step for each in recorded), without_manifest=plain)
+
+
+def _identity_of(client: BlockingClient, job: str) -> str:
+    """As in `World`."""
+    with suppress(RaftKVError, ValueError, KeyError, TypeError):  # any client can overwrite the key
+        if (found := client.get(f"{PREFIX}{job}/identity")) is not None:
+            return str(json.loads(found.value)["id"])
+    return ""
 
 
 def absolute(location: str | os.PathLike[str]) -> str:
@@ -121,6 +151,15 @@ class Program:
     sizes: Sequence[int] = ()
     """The numbers of workers to which this process has limited the job; empty: it has not."""
 
+    @property
+    def job(self) -> Any:
+        """The `BlockingWorker` of this process."""
+        return self.client.job(self.place)
+
+    def report_sizes(self, trained: Sequence[int], whole_batch: Sequence[int]) -> None:
+        """As `Worker._report_sizes`."""
+        run_on_loop(self.job._inner._report_sizes(trained, whole_batch))  # noqa: SLF001 (no public interface)
+
     def limit_sizes(self, worker_counts: Sequence[int], reason: str, entries: Sequence[str] = ()) -> None:
         """Keeps the job at these numbers of workers, and logs the reason. `entries`: as for `send_limit`."""
         counts = sorted(worker_counts)
@@ -131,7 +170,11 @@ class Program:
 
     def send_limit(self, worker_counts: Sequence[int], entries: Sequence[str]) -> None:
         """`entries`: the positions that cause the limit. Agents that wait print them, and RAFTKV_UNVERIFIED lifts such a limit."""
-        run_on_loop(self.client.job()._inner._limit_sizes(worker_counts, ",".join(entries)))  # noqa: SLF001 (no public interface)
+        run_on_loop(self.job._inner._limit_sizes(worker_counts, ",".join(entries)))  # noqa: SLF001 (no public interface)
+
+    def forget(self, step: int, *, wait: float) -> None:
+        """Removes a step from the cluster's record."""
+        run_on_loop(self.job._inner._forget(step, wait))  # noqa: SLF001 (no public interface)
 
     def go_back(self, reason: str) -> None:
         """Ends the round. Unlike the exit of a worker, this uses up no restart. If the cluster is away, that exit ends the round."""
@@ -169,20 +212,23 @@ class Program:
         return world.token == claim.token and any(each.node == claim.node for each in world.nodes)
 
     def identify(self) -> None:
-        """Sets `identity`. A collective call, which waits for the cluster."""
-        (self.identity,) = from_first_worker(lambda: [self._read_identity()])  # a bare string would stand for an error
+        """Sets `identity`. A collective call, which waits for the cluster. It is the first that depends on raftkv's version."""
+        self.identity, *version = from_first_worker(lambda: [self._read_identity(), __version__])
+        if version != [__version__]:
+            raise ConfigError(
+                f"rank 0 has raftkv {''.join(version) or '0.9 or earlier'}, and rank {world_rank()} has {__version__}:"
+                " install the same version on all nodes"
+            )
 
     def _read_identity(self) -> str:
         """The first world creates the key. A cluster that refuses the write, as for lack of space, must not stop the training."""
         prefix = f"{PREFIX}{self.place.job}/"
         key = f"{prefix}identity"
-        with suppress(RaftKVError, ValueError, KeyError, TypeError):  # any client can overwrite the key
+        with suppress(RaftKVError):
             if self.client.get(key) is None:
                 value = json.dumps({"id": uuid.uuid4().hex})
                 self.client.txn([Version(key) == 0, Version(f"{prefix}job") > 0], [Put(key, value)])
-            if (found := self.client.get(key)) is not None:
-                return str(json.loads(found.value)["id"])
-        return ""
+        return _identity_of(self.client, self.place.job)
 
     @property
     def world(self) -> World:
@@ -206,10 +252,17 @@ class Program:
         if self.last is not None and self.last.finished:
             self.last.saves.keep_stop()
 
+    def read_record(self, job: str) -> Record:
+        """Waits for the cluster."""
+        record = _read_checkpoints(self.client, job)
+        if (found := self.client.get(discards.key_of(job))) is None:  # after them, because a discard writes it first
+            return record
+        return replace(record, discarded=discards.parse(found.value), identity=_identity_of(self.client, job))
+
     def close(self) -> None:
         """Sends what is outstanding, and disconnects."""
         with suppress(RaftKVError), self.client:
-            self.client.job(self.place).flush(EXIT_WAIT_S)
+            self.job.flush(EXIT_WAIT_S)
 
 
 _PROGRAM: list[Program] = []
@@ -218,10 +271,13 @@ _PROGRAM: list[Program] = []
 
 def this_program() -> Program:
     """The state of this process."""
-    if not _PROGRAM or _PROGRAM[0].place != place_from():
+    from raftkv.torch._loop.outside import OutsideProgram  # noqa: PLC0415 (a subclass)
+
+    place = place_from() if in_job() else OutsideProgram.place_of_process()
+    if not _PROGRAM or _PROGRAM[0].place != place:
         _end_program()
-        place = place_from()
-        _PROGRAM.append(Program(place, connect(), ManifestFence(f"{place.node}/{place.token}")))
+        fence = ManifestFence(f"{place.node}/{place.token}")
+        _PROGRAM.append(Program(place, connect(), fence) if in_job() else OutsideProgram(place, cast("Any", None), fence))
         atexit.register(_end_program)  # after the client's own handler, so that it runs before it
     return _PROGRAM[0]
 

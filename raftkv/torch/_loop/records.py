@@ -8,40 +8,28 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from raftkv.client import BlockingClient
 from raftkv.client.jobs.worker import JOB_NAMING
-from raftkv.errors import ConfigError, JobNotFoundError
+from raftkv.errors import ConfigError
 from raftkv.torch._loop.agreement import any_worker, from_first_worker, world_rank
 from raftkv.torch._loop.digests import way_out
 from raftkv.torch._loop.program import log, log_once, this_program
 from raftkv.training import storage
 from raftkv.training.fence import has_claims
 from raftkv.training.late_files import has_files, rank_file
-from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress
-from raftkv.training.resume import RESUME_FROM, Choice, Record, Training, choose, choose_from_other_job, warning_about
+from raftkv.training.manifest import HAS_MANIFEST, Manifest
+from raftkv.training.resume import (
+    LATEST,
+    RESUME_FROM,
+    Choice,
+    Record,
+    Training,
+    choose,
+    choose_from_other_job,
+    latest_job,
+    warning_about,
+)
 
 ANNOUNCE_WAIT_S = 1.0
-
-
-def read_record(client: BlockingClient, job: str) -> Record:
-    """Waits for the cluster."""
-    rendezvous = client.rendezvous(job)
-    try:
-        latest = rendezvous.latest(rank=0)
-    except JobNotFoundError:
-        latest = None
-    if latest is None:
-        return Record()
-    if (shard := latest.shards[0]).data.startswith(HAS_MANIFEST):
-        steps = frozenset(each.step for each in rendezvous.checkpoints())
-        return Record(steps, shard.location, latest_training=shard.data.removeprefix(HAS_MANIFEST))
-    recorded = rendezvous.checkpoints(shards=True)
-    plain = [
-        Manifest(each.shards[0].location, each.step, job, job_step=each.step, progress=Progress(workers=len(each.shards)))
-        for each in recorded
-        if not each.shards[0].data.startswith(HAS_MANIFEST)
-    ]
-    return Record(frozenset(each.step for each in recorded), without_manifest=plain)
 
 
 def job_to_continue(resume_from: str | None) -> str:
@@ -49,50 +37,63 @@ def job_to_continue(resume_from: str | None) -> str:
     return resume_from or os.environ.get(RESUME_FROM, "").strip()
 
 
+def choose_checkpoint(training: Training, record_of: Callable[[str], Record], earlier: str = "") -> Choice:
+    """For the first worker. `earlier`: the job whose checkpoints count while this one has none."""
+    choice = _choose_patiently(partial(choose, training, record_of(training.job), this_program().is_of_this_run))
+    if choice.usable or choice.abandoned or earlier in {"", training.job}:
+        return choice
+    choice = _continuing(choice, replace(training, job=earlier), record_of(earlier))
+    if not choice.usable and training.number == 0:
+        raise ConfigError(f"cannot resume from job {earlier}: it has no checkpoint in {training.folder or 'the cluster'}")
+    return choice
+
+
+def choose_latest(training: Training, record_of: Callable[[str], Record], checkpoints: Sequence[Manifest]) -> Choice:
+    """As `choose_checkpoint`, for the job that has saved the latest of these checkpoints."""
+    if (job := latest_job(training, checkpoints)) == training.job:
+        return choose_checkpoint(training, record_of)
+    own = Choice()
+    with suppress(ConfigError):  # that job may have rotated them
+        own = choose(training, record_of(training.job))
+    return _continuing(own, replace(training, job=job), record_of(job))
+
+
+def _continuing(own: Choice, earlier: Training, record: Record) -> Choice:
+    theirs = _choose_patiently(partial(choose_from_other_job, earlier, record))
+    if not theirs.usable:
+        return own
+    serial, skipped = max(own.serial, theirs.serial), own.skipped + theirs.skipped
+    origin = replace(theirs.origin, serial=serial)
+    return replace(theirs, serial=serial, origin=origin, refused=own.refused, skipped=skipped, completed=[])
+
+
 def find_checkpoint(
-    training: Training,
-    record_of: Callable[[str], Record],
-    *,
-    resume_from: str | None,
-    patterns: Sequence[str] = (),
-    group: Any = None,
+    training: Training, choose_first: Callable[[], Choice], *, patterns: Sequence[str] = (), group: Any = None
 ) -> tuple[Choice, bool]:
-    """Returns the same choice on all workers, and whether the folder has checkpoints of others.
+    """Returns the same choice on all workers, and whether the training starts from nothing beside the checkpoints of others.
 
     Args:
         training: Whose checkpoint.
-        record_of: Returns the record of a job.
-        resume_from: The job whose checkpoints count while this one has none; None: read the variable.
+        choose_first: Runs on the first worker.
         patterns: Match the framework's checkpoints in the folder, for a warning about those that have no manifest.
         group: The process group of the workers.
     """
-    earlier = job_to_continue(resume_from)
-    if os.environ.get(JOB_NAMING) == "generated":
+    if os.environ.get(JOB_NAMING) == "generated" and not training.has_consent:
         log_once(
             f"job {training.job} belongs to this launch alone. A later launch resumes its checkpoints only with"
-            f" {RESUME_FROM}={training.job}. To resume at each launch, add job=NAME to RAFTKV_ADOPT"
+            f" {RESUME_FROM}={LATEST}, or if both have the same job=NAME in RAFTKV_ADOPT"
         )
 
     def decide() -> tuple[Choice, bool, str]:
-        choice = _choose_patiently(partial(choose, training, record_of(training.job), this_program().is_of_this_run))
-        if choice.abandoned:
-            return choice, False, training.folder
-        if not choice.usable and earlier and earlier != training.job:
-            theirs = _choose_patiently(partial(choose_from_other_job, replace(training, job=earlier), record_of(earlier)))
-            if not theirs.usable and training.number == 0:
-                raise ConfigError(
-                    f"cannot resume from job {earlier}: it has no checkpoint in {training.folder or 'the cluster'}"
-                )
-            if theirs.usable:
-                serial, skipped = max(choice.serial, theirs.serial), choice.skipped + theirs.skipped
-                choice = replace(theirs, serial=serial, refused=choice.refused, skipped=skipped, completed=[])
-        if choice.usable or not training.folder:
+        choice = choose_first()
+        if choice.usable or choice.plain or choice.abandoned or not training.folder:
             return choice, False, training.folder
         return choice, _note_others(training, choice, patterns), training.folder
 
     choice, shared, first_folder = from_first_worker(decide, group)
     if training.folder != first_folder and not storage.exists(first_folder):  # this node has another mount point
         choice.usable = [_moved(each, first_folder, training.folder) for each in choice.usable]
+        choice.plain = choice.plain and _moved(choice.plain, first_folder, training.folder)
     await_files(choice, training, may_vote=group is None)
     if choice.usable and not storage.exists((saved := choice.usable[0]).location):
         raise ConfigError(
@@ -119,6 +120,8 @@ def _choose_patiently(choose_now: Callable[[], Choice]) -> Choice:
 
 def _note_others(training: Training, choice: Choice, patterns: Sequence[str]) -> bool:
     """Adds the warning for a start from nothing, and returns whether the folder has checkpoints of others."""
+    if choice.origin.serial == choice.serial > 0 and not choice.others:  # it leaves its own behind
+        return False
     own = [each for each in choice.skipped if not each.is_programs]
     described = {each.location for each in choice.others + choice.refused + own}
     found = (path for each in patterns for path in storage.matches(training.folder, each))
@@ -174,23 +177,23 @@ def await_files(choice: Choice, training: Training, *, may_vote: bool = True) ->
             return
 
 
-def record_checkpoint(client: BlockingClient, saved: Manifest, *, writes: bool, together: bool = True) -> Manifest:
+def record_checkpoint(saved: Manifest, *, writes: bool, together: bool = True) -> Manifest:
     """Writes the manifest of a checkpoint that all workers have saved, and announces it.
 
     `writes`: whether this worker writes the manifest. `together`: whether all workers make this call, which is then collective.
     """
-    saved, recorded = announce_checkpoint(client, saved, writes=writes)
+    saved, recorded = announce_checkpoint(saved, writes=writes)
     return confirm_checkpoint(saved, recorded, writes=writes) if together else saved
 
 
-def announce_checkpoint(client: BlockingClient, saved: Manifest, *, writes: bool) -> tuple[Manifest, bool]:
+def announce_checkpoint(saved: Manifest, *, writes: bool) -> tuple[Manifest, bool]:
     """The part of `record_checkpoint` that is not collective. Also returns whether the cluster has this worker's announcement."""
     if writes:
         saved = saved.with_files()
         saved.write()
     if saved.scattered:
         return saved, False
-    recorded = client.job().announce(
+    recorded = this_program().job.announce(
         saved.job_step, saved.location, HAS_MANIFEST + saved.training, by_worker=True, wait=ANNOUNCE_WAIT_S
     )
     if saved.diverged:

@@ -1,174 +1,256 @@
-"""Detects a launch with other settings, which would pass the old training on as its own.
+"""Decides what a launch resumes.
 
-At an equal world size, it fails in two cases:
+The first row that applies counts:
 
-    the training is finished, and the command and the optimizer's initial hyperparameters differ
-    the folder and those hyperparameters differ, and either the command does or `rerun` has reopened the job
-
-A program that names a checkpoint in the old folder confirms the resume in the second case.
-
-Any lesser difference has correct uses, and gets a warning: a flag that only evaluates, a learning rate that a search finds anew, or a
-folder that is named by the time. Such a program shows all of them at once after a restart or a requeue, which therefore pass.
+the launch                                                                   resumes
+is a restart, or a scheduler's retry                                         the job's latest checkpoint
+names the last checkpoint                                                    the latest usable one where it saves
+newly names another                                                          that one
+has RAFTKV_RESUME_FROM=latest                                                the folder's latest usable one
+names a job in that variable                                                 that job's latest, if it is this one or this has none
+has the job, command, script, folder and initial hyperparameters of a        the job's latest checkpoint
+program that has not succeeded
+finds no checkpoint of the job, and none where it saves                      nothing
+any other                                                                    fails, before it changes a file
 """
 
-import hashlib
 import os
-import sys
-from collections import defaultdict
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
-from dataclasses import replace
-from numbers import Real
-from pathlib import Path
-from typing import Any
-from weakref import WeakKeyDictionary
-
-from torch import Tensor
-from torch.optim import Optimizer
+import posixpath
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import NoReturn
 
 from raftkv.client.jobs.attempts import AgentStart
 from raftkv.client.jobs.worker import JOB_NAMING
 from raftkv.errors import ConfigError
-from raftkv.torch._loop.agreement import world_size
-from raftkv.torch._loop.program import log, this_program
-from raftkv.torch._loop.saves import Saves
-from raftkv.torch._loop.torch_private import has_step_hooks
-from raftkv.training.manifest import Launch
-from raftkv.training.resume import RESUME_FROM
+from raftkv.torch._loop.launches import differences, is_restart, is_retry
+from raftkv.torch._loop.named_checkpoint import (
+    Named,
+    is_resumable,
+    is_unrecorded,
+    plain_checkpoints,
+    read_named,
+    resolved,
+    step_of,
+)
+from raftkv.torch._loop.program import absolute, in_job, this_program
+from raftkv.torch._loop.records import choose_checkpoint, choose_latest
+from raftkv.training.fence import is_in_first_save
+from raftkv.training.manifest import Launch, Manifest, Origin
+from raftkv.training.resume import (
+    LATEST,
+    RESUME_FROM,
+    Choice,
+    Record,
+    Training,
+    highest_serial,
+    last_of,
+    latest_job,
+    own_and_nearby,
+)
 
-_INITIAL: WeakKeyDictionary[Optimizer, dict[str, str]] = WeakKeyDictionary()
-"""An optimizer may outlive a training and a world, which change its hyperparameters."""
 
+@dataclass(frozen=True, slots=True)
+class Request:
+    """What a program requests, and where its framework saves."""
 
-def this_launch(optimizers: Iterable[Optimizer]) -> Launch:
-    """The first call for an optimizer must precede its load."""
-    hyperparameters: dict[str, str] = {}
-    for number, optimizer in enumerate(filter(has_step_hooks, optimizers), 1):
-        if optimizer not in _INITIAL:
-            _INITIAL[optimizer] = _hyperparameters(optimizer)
-        suffix = f" of optimizer {number}" if number > 1 else ""
-        hyperparameters |= {name + suffix: value for name, value in _INITIAL[optimizer].items()}
-    script = [Path(each).name for each in sys.argv[:1]]  # a scheduler may copy it to another directory for each run
-    command = hashlib.blake2b(ascii([*script, *sys.argv[1:]]).encode(), digest_size=8).hexdigest()
-    agent = AgentStart.of_this_worker()
-    return Launch(command, hyperparameters, this_program().world, 0 if agent is None else agent.attempt)
+    named: Named
+    resume_from: str
+    save_folders: Sequence[str]
+    """Those directly in which this launch saves. With versions of a logger, they are not the training's folder."""
+    patterns: Sequence[str]
+    """Match the framework's checkpoints."""
 
 
 class Relaunch:
-    """Compares this launch with that of the checkpoint which it resumes. For the first worker."""
+    """For the first worker. Changes no file."""
 
-    def __init__(self, saves: Saves, launch: Launch, agents: Sequence[AgentStart | None]) -> None:
-        self._saves = saves
-        self._saved = saves.checkpoints[0]
-        self._launch = launch
-        self._agents = agents
-        self._is_rerun = any(each is not None and each.is_rerun for each in agents)
-        self._before = self._saved.launch or launch
-        self._has_other_command = self._before.command != launch.command
-        self._has_other_folder = self._saved.launch is not None and not self._saved.is_in(saves.training.folder)
-        self._changes = [
-            f"{name} {value} instead of {self._before.hyperparameters[name]}"
-            for name, value in launch.hyperparameters.items()
-            if self._before.hyperparameters.get(name, value) != value
-        ]
+    def __init__(
+        self,
+        training: Training,
+        request: Request,
+        launch: Launch,
+        agents: Sequence[AgentStart | None],
+        record_of: Callable[[str], Record],
+    ) -> None:
+        self._training, self._request, self._launch, self._record_of = training, request, launch, record_of
+        self._own, self._nearby = own_and_nearby(training, record_of(training.job))
+        self._named = absolute(request.named.path) if request.named.path else ""
+        self._last = last_of(self._own)
+        of_job = [each for each in self._nearby if each.job == training.job and training.number == 0]
+        self._reference = reference = self._last or last_of(of_job)
+        """The checkpoint of the launch before."""
+        self.is_restart = reference is not None and is_restart(launch, reference, agents)
+        before = None if reference is None else reference.launch
+        self._is_same_launch = self.is_restart or (before is not None and is_retry(launch, before))
 
-    def check(self, *, is_finished: bool, named: str) -> None:
-        """Raises ConfigError, or warns. `named`: the checkpoint that the program names, if any."""
-        saved = self._saved
-        differences = self._differences()
-        if not differences:
-            if is_finished and self._is_repetition():
-                log(
-                    f"WARNING: no step runs, because job {saved.job} has finished this training ({saved.location}). {_how_to_train_anew()}"
-                )
-            return
-        if self._is_restart():
-            self._renew_world()
-            return
-        if is_finished:
-            text = (
-                f"nothing was trained, because job {saved.job} has finished this training in an earlier run ({saved.location}),"
-                f" although this launch has {differences}. {_how_to_train_anew()}. To use the finished weights, set {RESUME_FROM}={saved.job}"
-            )
+    def choose(self) -> Choice:
+        """Raises ConfigError."""
+        training, resume_from = self._training, self._request.resume_from
+        earlier = "" if training.has_consent else resume_from
+        if self._is_same_launch and self._last is not None:
+            return choose_checkpoint(training, self._record_of, earlier)
+        if self._names_last():
+            return self._latest(self._own + self._where_it_saves())
+        if self._named and self._is_newly_named():
+            return self.leave_behind()
+        if training.has_consent:
+            return self._latest(self._own + self._in_folder())
+        has_consent = resume_from == training.job or (bool(resume_from) and self._last is None)
+        if not (has_consent or self._is_same_launch):
+            self._compare()
+        if not has_consent:
+            self._check_others()
+        choice = choose_checkpoint(training, self._record_of, earlier)
+        if choice.usable and not has_consent and self._last is not None and self._last.launch is not None:
+            choice.compared = self._last
+        return choice
+
+    def _in_folder(self) -> list[Manifest]:
+        return [each for each in self._nearby if each.is_in(self._training.folder)]
+
+    def _where_it_saves(self) -> list[Manifest]:
+        return [each for each in self._nearby if self._is_where_it_saves(each.location)]
+
+    def _is_where_it_saves(self, location: str) -> bool:
+        return resolved(posixpath.dirname(location)) in map(resolved, self._request.save_folders)
+
+    def _plain(self) -> list[Manifest]:
+        return plain_checkpoints(self._request.save_folders, self._request.patterns)
+
+    def _names_last(self) -> bool:
+        """A later checkpoint that is unusable counts as the last too. A survivor's does not count, because no program finds it."""
+        training, named = self._training, self._named
+        if not named:  # Lightning finds none without `save_last`
+            return self._request.named.means_last and bool(self._where_it_saves() or self._plain())
+        found = self._own + self._where_it_saves()
+        saved = next((each for each in found if resolved(each.location) == resolved(named)), None)
+        if saved is None or read_named(saved.location) is None:
+            if not self._is_where_it_saves(named) or (self._is_recorded_name() and not is_resumable(named)):
+                return False
+            highest = max((each.step for each in found + self._plain()), default=None)
+            is_beyond = highest is not None and (step_of(named) or 0) > highest
+            return self._request.named.means_last or is_beyond
+        if saved.training != training.name:
+            return False
+        if self._request.named.means_last or saved.unfinished:
+            return True
+        job = latest_job(training, found) if any(each.origin for each in found) else saved.job
+        line = [each for each in found if (each.job, each.training) == (job, training.name) and not each.unfinished]
+        origin = (last_of(line) or saved).origin or Origin()
+        steps = [each.step for each in line if each.serial > origin.serial and not each.survivor]
+        steps += [each.step for each in self._later_plain(origin)]
+        return saved.job == job and saved.serial > origin.serial and saved.step >= max(steps, default=0)
+
+    def _later_plain(self, origin: Origin) -> list[Manifest]:
+        return [each for each in self._plain() if each.step > origin.step and not is_unrecorded(each.location)]
+
+    def _before(self) -> Manifest | None:
+        """The last checkpoint of the training that this launch would continue or overwrite, of any job."""
+        training, earlier = self._training, self._request.resume_from
+        others = self._in_folder() if training.has_consent else self._where_it_saves()
+        if earlier and not training.has_consent and self._last is None:
+            others, _ = own_and_nearby(replace(training, job=earlier), self._record_of(earlier))
+        others = [each for each in others if each.training == training.name and (each.origin or self._last is None)]
+        return last_of(self._own + others)
+
+    def _is_recorded_name(self) -> bool:
+        """An older manifest lacks the name, so then the command decides."""
+        if (saved := self._before()) is None or (before := saved.launch) is None:
+            return saved is not None and saved.job in {self._training.job, self._request.resume_from}
+        return before.command == self._launch.command if before.named is None else before.named == self._launch.named
+
+    def _is_newly_named(self) -> bool:
+        """A recorded name is new again if a run without raftkv has saved a later step under it."""
+        if (saved := self._before()) is None:
+            return not self._record_of(self._training.job).without_manifest
+        return not self._is_recorded_name() or self._is_plain_from(saved.step + 1)
+
+    def _is_plain_from(self, step: int) -> bool:
+        return bool(self._named) and read_named(self._named) is None and (step_of(self._named) or -1) >= step
+
+    def leave_behind(self) -> Choice:
+        """The training begins elsewhere than at the job's checkpoints, which no later world resumes."""
+        training = self._training
+        try:
+            choice = choose_checkpoint(training, self._record_of)
+        except ConfigError:  # this node may not see the job's checkpoints, and must not overwrite them from an earlier step
+            if self._last is None and not self._is_plain_from(max(self._record_of(training.job).steps, default=0)):
+                raise
+            choice = Choice()
+        return self._without_own(choice)
+
+    def _without_own(self, choice: Choice, plain: Manifest | None = None) -> Choice:
+        serial = highest_serial(self._training, self._nearby, self._own)
+        step = max((each.step for each in self._plain()), default=0)
+        return replace(choice, usable=[], serial=serial, origin=Origin(serial, step), plain=plain)
+
+    def _latest(self, checkpoints: Sequence[Manifest]) -> Choice:
+        """With or without a manifest. Of equal steps without one, the named checkpoint comes first."""
+        try:
+            choice = choose_latest(self._training, self._record_of, checkpoints)
+        except ConfigError:  # a run without raftkv may have rotated them
+            plain = self._later_plain(Origin(0, max((each.step for each in self._own), default=1) - 1))
+            if not plain:
+                raise
+            choice = Choice()
         else:
-            text = (
-                f"this launch has {differences}, but job {saved.job} has the checkpoint of an earlier one ({saved.location}),"
-                f" whose hyperparameters a resume restores. {_how_to_train_anew()}. To confirm the resume, set {RESUME_FROM}={saved.job}"
+            plain = self._later_plain(choice.origin) if choice.usable else self._plain()
+            plain = [each for each in plain if not choice.usable or each.step > choice.usable[0].step]
+        if not plain:
+            return choice
+        is_named = [each for each in plain if each.step == plain[0].step and resolved(each.location) == resolved(self._named)]
+        return self._without_own(replace(choice, messages=[]), (is_named or plain)[0])
+
+    def _compare(self) -> None:
+        saved, folder = self._reference, self._training.folder
+        if saved is None or saved.launch is None or (saved.unfinished and not saved.follows_save):
+            return
+        is_own = saved is self._last
+        found = differences(self._launch if is_own else replace(self._launch, hyperparameters={}), saved.launch)
+        if is_own and not saved.is_in(folder):
+            found.append(f"the folder {folder} instead of {saved.folder}")
+        if found or saved.succeeded:
+            refuse(saved, found, folder)
+
+    def _check_others(self) -> None:
+        """The saves of this job would overwrite or rotate the checkpoints of another, or of a run without raftkv."""
+        training = self._training
+        if this_program().trainings[training.folder] > 1:
+            return
+        found = self._where_it_saves()
+        others = [each for each in found if each.job != training.job]
+        if (last := self._last) is not None:
+            others = [each for each in others if each.origin and each.training == last.training and each.serial > last.serial]
+        elif is_in_first_save(training.folder, training.job) or self._record_of(training.job).without_manifest:
+            return
+        elif not any(each.job == training.job for each in found):
+            others += self._plain()
+        if others:
+            latest = max(others, key=lambda each: (each.serial, each.step))
+            owner = f"job {latest.job}" if latest.job else "a run without raftkv"
+            raise ConfigError(
+                f"{training.folder} has checkpoints of {owner}, such as {latest.location}, and this is job {training.job}."
+                f" Nothing was changed. {_remedies(training.job, needs_id=last is not None)}"
             )
-        if self._is_other_experiment(is_finished=is_finished, named=named):
-            if self._has_other_folder:  # this failure ends an embedded run, and so its record
-                text += f". With embed=true, also use the folder {saved.folder} again"
-            raise ConfigError(text)
-        log(f"WARNING: {text}")
-        self._renew_world()
-
-    def _differences(self) -> str:
-        found = ["another command"] if self._has_other_command else []
-        if self._has_other_folder:
-            found.append(f"the folder {self._saves.training.folder} instead of {self._saved.folder}")
-        return ", ".join(found + self._changes)
-
-    def _is_other_experiment(self, *, is_finished: bool, named: str) -> bool:
-        if not self._changes or self._saved.progress.workers != world_size():
-            return False
-        if self._has_other_folder:
-            if self._before.attempt is None:  # 0.8 may have recorded what the Trainer's callbacks have set
-                return False
-            if named and os.path.realpath(named).startswith(f"{os.path.realpath(self._saved.folder)}/"):
-                return False
-            return (self._is_rerun or self._has_other_command) and not self._is_requeue()
-        if is_finished and self._has_other_command and not self._saved.followed:
-            return not this_program().is_of_this_run(self._before.world)
-        return False
-
-    def _is_repetition(self) -> bool:
-        """For an equal launch. It does not wait for the cluster."""
-        if self._saved.launch is None:
-            return self._is_rerun
-        if None in self._agents or self._is_restart():
-            return False
-        return self._is_rerun or not (self._saved.followed or self._is_requeue())
-
-    def _is_requeue(self) -> bool:
-        return self._launch.world.requeues > 0 or (self._launch.attempt or 0) > (self._before.attempt or 0)
-
-    def _is_restart(self) -> bool:
-        """Whether an agent of this world was already running at the save. Without torchrun, only the cluster's history is known."""
-        then, now = self._before.world, self._launch.world
-        if None in self._agents:
-            return this_program().is_of_this_run(then)
-        if then.requeues != now.requeues or (then.identity and now.identity and then.identity != now.identity):
-            return False
-        recorded_step = self._saved.job_step if self._saved.announced else 0
-        return any(each.has_seen(then.round, recorded_step) for each in filter(None, self._agents))
-
-    def _renew_world(self) -> None:
-        """The agents of this world may restart its workers before their first save, when all earlier agents have left."""
-        if self._has_other_folder and self._changes:
-            with suppress(OSError):
-                self._saves.amend(launch=replace(self._before, world=self._launch.world))
 
 
-def _how_to_train_anew() -> str:
-    return f"To train anew, use another {'job=NAME in RAFTKV_ADOPT' if JOB_NAMING in os.environ else '--rdzv-id'} and another folder"
+def refuse(saved: Manifest, found: Sequence[str], folder: str) -> NoReturn:
+    """`found`: how this launch differs from that of the checkpoint; empty: its program has succeeded."""
+    cause = f"this launch has {', '.join(found)}" if found else "its program has succeeded, so no step would run"
+    text = f"job {saved.job} has the checkpoint of an earlier launch ({saved.location}), but {cause}. Nothing was changed. "
+    text += _remedies(saved.job)
+    if not saved.is_in(folder):  # this failure ends an embedded run, and so its record
+        text += f". With embed=true, also use the folder {saved.folder} again"
+    raise ConfigError(text)
 
 
-def _hyperparameters(optimizer: Optimizer) -> dict[str, str]:
-    """The distinct numbers of its parameter groups. Flags such as `fused` may depend on the machine."""
-    found = defaultdict(list)
-    for group in optimizer.param_groups:
-        for name in getattr(optimizer, "defaults", ()):
-            text = _numbers(group.get(f"initial_{name}", group.get(name)))  # a warm-up has already set `lr` to 0
-            if text:
-                found[str(name)].append(text)
-    return {name: " and ".join(dict.fromkeys(texts)) for name, texts in found.items()}
-
-
-def _numbers(value: Any) -> str:
-    if isinstance(value, tuple | list):
-        return "/".join(map(_numbers, value))
-    if isinstance(value, Tensor) and value.numel() == 1:
-        value = value.item()
-    if isinstance(value, bool) or not isinstance(value, Real):
-        return ""
-    return f"{float(value):.7g}"
+def _remedies(job: str, *, needs_id: bool = True) -> str:
+    has_backend = in_job() and JOB_NAMING not in os.environ
+    other_id = "another job=NAME in RAFTKV_ADOPT and " if in_job() and needs_id else ""
+    other_id = "another --rdzv-id and " if has_backend else other_id
+    reopen = f" (on a standalone cluster, first run: raftkv job reopen {job})" if has_backend else ""
+    return (
+        f"To train anew, use {other_id}another folder."
+        f" To continue from the latest checkpoint, with its hyperparameters, set {RESUME_FROM}={LATEST}{reopen}"
+    )

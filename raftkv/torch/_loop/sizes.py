@@ -2,7 +2,6 @@
 
 from dataclasses import replace
 
-from raftkv.client.loop_thread import run_on_loop
 from raftkv.torch._loop.agreement import any_worker, world_rank, world_size
 from raftkv.torch._loop.program import Program
 from raftkv.training.batches import Batching, Split, divisors
@@ -78,8 +77,7 @@ class SizeReports:
         if self._own_in_step:
             trained, whole_batch = [each for each in trained if each in self._own_in_step], self._own_in_step
         if world_rank() == 0:
-            worker = self._program.client.job()._inner  # noqa: SLF001 (no part of the public interface)
-            run_on_loop(worker._report_sizes(trained, whole_batch))  # noqa: SLF001
+            self._program.report_sizes(trained, whole_batch)
 
 
 def _is_own(split: Split, first: Batching | None) -> bool:

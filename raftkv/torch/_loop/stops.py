@@ -63,9 +63,7 @@ class PlannedStops:
     def open(self) -> None:
         """From now on signals are notices."""
         self._no_notice_at = CLOCK.now()
-        self._notice = self._handlers.enter_context(
-            self._program.client.job().preemption(vote=self._vote if self._can_vote else None)
-        )
+        self._notice = self._handlers.enter_context(self._program.job.preemption(vote=self._vote if self._can_vote else None))
 
     def close(self) -> None:
         """Restores the signal handlers."""

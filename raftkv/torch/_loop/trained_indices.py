@@ -12,9 +12,10 @@ from typing import Any, SupportsIndex
 
 from torch.utils.data import DataLoader, IterableDataset
 
+from raftkv.errors import ConfigError
 from raftkv.torch._loop.agreement import world_rank, world_size
+from raftkv.torch._loop.digests import SAMPLES, is_exempt, way_out
 from raftkv.torch._loop.patching import replaced
-from raftkv.torch._loop.program import log
 from raftkv.training.manifest import Progress
 
 
@@ -62,14 +63,12 @@ class TrainedIndices:
         if self.resumed is None or steps != self.resumed.epoch_step:
             return
         saved = dict(each.split("=") for each in self.resumed.indices.split())
-        if name in saved and saved[name] != str(digest):
-            log(
-                f"WARNING: the samples that the resume skips are not those that the first {steps} steps of epoch {self.resumed.epoch}"
-                " have trained, so this epoch trains some samples twice and others never. Use the same data and seed, and a"
-                " sampler whose order depends only on set_epoch()",
-                on_any_worker=name.startswith("loader"),
+        if name in saved and saved[name] != str(digest) and not is_exempt(SAMPLES):
+            raise ConfigError(
+                f"the samples that the resume skips are not those that the first {steps} steps of epoch {self.resumed.epoch}"
+                " have trained, so this epoch would train some samples twice and others never. Use the same data and seed, and a"
+                f" sampler whose order depends only on set_epoch(). To accept that, {way_out([SAMPLES])}"
             )
-            self.resumed = None
 
 
 class _Recorded:

@@ -10,7 +10,7 @@ record the checkpoints, so the trainings go on while raftkv is away.
 import os
 import weakref
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
@@ -30,17 +30,18 @@ from raftkv.torch._loop.agreement import (
     world_rank,
 )
 from raftkv.torch._loop.growth import Growth
-from raftkv.torch._loop.named_checkpoint import choice_if_ahead, outranks_scattered
+from raftkv.torch._loop.launches import differences, initial_hyperparameters, this_launch
+from raftkv.torch._loop.named_checkpoint import Named, outranks_scattered
 from raftkv.torch._loop.program import EXIT_WAIT_S, absolute, log, this_program
-from raftkv.torch._loop.records import await_files, find_checkpoint, job_to_continue, read_record, record_checkpoint
-from raftkv.torch._loop.relaunch import Relaunch, this_launch
+from raftkv.torch._loop.records import await_files, find_checkpoint, job_to_continue, record_checkpoint
+from raftkv.torch._loop.relaunch import Relaunch, Request, refuse
 from raftkv.torch._loop.saves import Saves
 from raftkv.torch._loop.shared_folder import REMEDY, Parts
 from raftkv.torch._loop.sizes import SizeReports, whole_batch_sizes
 from raftkv.torch._loop.stops import PlannedStop, PlannedStops
-from raftkv.training import manifest, storage
+from raftkv.training import manifest, storage, success
 from raftkv.training.manifest import HAS_MANIFEST, Launch, Manifest, Progress
-from raftkv.training.resume import Choice, Record, Training, without
+from raftkv.training.resume import LATEST, Choice, Record, Training, without
 
 
 def log_choice(choice: Choice, job: str) -> None:
@@ -64,9 +65,9 @@ class TrainingRun:
     ) -> None:
         """For `training_run`."""
         self.client = client
-        self._job = client.job()
         self._program = this_program()
-        self.name, self._resume_from = name, resume_from
+        self._job = self._program.job
+        self.name, self._resume_from = name, job_to_continue(resume_from)
         self.first_job_step = self._program.steps
         self.growth = Growth(self._program, None)
         self.sizes = SizeReports(self._program)
@@ -79,8 +80,13 @@ class TrainingRun:
         self.saves = Saves(self._program)
         self.step = 0
         """The last finished step."""
-        self._named = ""
-        """On the first worker: the checkpoint that the program names."""
+        self.plain: Manifest | None = None
+        """As in `Choice`."""
+        self._unbegun: Choice | None = None
+        """The choice, until the launch may change the folder."""
+        self._compared: Manifest | None = None
+        """As in `Choice`, until the hyperparameters are known."""
+        self._hyperparameters: dict[str, str] | None = None
         self.has_trained = False
         """Whether this process has trained a step of this training, also in an earlier call."""
         self.trained: list[weakref.ref[Any]] = []
@@ -104,6 +110,8 @@ class TrainingRun:
 
     def _end(self, error: BaseException | None) -> None:
         on_end, self.on_end = self.on_end, lambda _: None  # the program keeps its last run, which must not keep the model
+        if world_rank() == 0 and self.training.folder:
+            success.add_folder(self.training.folder)
         self.growth.end(error)
         on_end(error)
 
@@ -114,20 +122,22 @@ class TrainingRun:
         trained: Sequence[object],
         limit: float = 0,
         patterns: Sequence[str],
-        other_folders: Sequence[str] = (),
-        named: bool = False,
-        find_named: Callable[[], object] = str,
+        save_folders: Sequence[str] | None = None,
+        named: Named = Named(),  # noqa: B008 (immutable)
+        is_of_other_trial: Callable[[Manifest], bool] = lambda _: False,
     ) -> Manifest | None:
-        """Returns the checkpoint to load.
+        """Returns the job's checkpoint to load. Without one, `plain` or the named checkpoint counts.
+
+        Raises ConfigError if this launch must not continue what it finds; `note_launch` may too.
 
         Args:
             folder: Of the training.
             trained: The objects that hold its state.
             limit: Its number of steps or epochs. A later call with a higher one continues this training.
             patterns: As for `find_checkpoint`.
-            other_folders: Where the program also saves checkpoints.
-            named: Whether the program names a checkpoint, which counts if there is no other.
-            find_named: Returns its path, if it exists.
+            save_folders: As in `Request`; None: only `folder`.
+            named: The checkpoint that the program names. That of the first worker counts.
+            is_of_other_trial: Whether a search has drawn other values since that checkpoint, so that the training begins anew.
         """
         prepare_votes()
         self.trained, self.limit = [weakref.ref(each) for each in trained], limit
@@ -135,9 +145,9 @@ class TrainingRun:
         last, self._program.last = self._program.last, self
         if world_rank() == 0:
             self._program.add_fence(folder)
-            self._named = str(find_named() or "")
         if last is None:
             self._program.identify()
+        is_named = bool(named.path or named.means_last)
         if last is not None and self._continues(last, folder):
             choice = self._take_over(last)
         else:
@@ -145,17 +155,19 @@ class TrainingRun:
                 last.finish()
             if last is not None:
                 last.saves.keep_stop()
-            name, others = self.name or str(begun[folder] + 1), [absolute(each) for each in other_folders]
+            name, others = self.name or str(begun[folder] + 1), [absolute(each) for each in save_folders or ()]
+            has_consent = self._resume_from == LATEST
             self.saves.training = Training(
-                self.training.job, folder, name, begun.total(), others, self.final_stops, self.is_shared, named
+                self.training.job, folder, name, begun.total(), others, self.final_stops, self.is_shared, is_named, has_consent
             )
             begun[folder] += 1
             self._lift_limit()
-            choice, self.saves.shares_folder = self._choose(patterns, find_named)
-        self.saves.begin(choice)
-        if choice.usable or not named:
-            log_choice(choice, self.training.job)
-        if choice.usable or named:
+            request = Request(named, self._resume_from, [folder] if save_folders is None else others, patterns)
+            choice, self.saves.shares_folder = self._choose(request, is_of_other_trial)
+        self.saves.take(choice)
+        self.plain, self._unbegun, self._compared = choice.plain, choice, choice.compared
+        self._admit()
+        if choice.usable or choice.plain or is_named:
             self.section(self.steps.restoring())
         saved = choice.usable[0] if choice.usable else None
         if self.final_stops and saved is not None and saved.job == self.training.job:
@@ -166,13 +178,67 @@ class TrainingRun:
         self.sizes.set_trained(self.growth.trained_sizes)
         return saved
 
-    def _choose(self, patterns: Sequence[str], find_named: Callable[[], object]) -> tuple[Choice, bool]:
-        if (choice := choice_if_ahead(find_named, self.training, self._resume_from)) is not None:
-            return choice, False
-        choice, shared = find_checkpoint(self.training, self._record_of, resume_from=self._resume_from, patterns=patterns)
-        if outranks_scattered(self._named, choice):
-            choice.usable = []
+    def _choose(self, request: Request, is_of_other_trial: Callable[[Manifest], bool]) -> tuple[Choice, bool]:
+        self.launch = launch = replace(this_launch(request.named.path), hyperparameters=self._hyperparameters or {})
+        agents = from_all_workers(AgentStart.of_this_worker(), lambda everyone: [*set(everyone)])
+
+        def choose() -> Choice:
+            relaunch = Relaunch(self.training, request, launch, agents, self._record_of)
+            choice = relaunch.choose()
+            if choice.usable and is_of_other_trial(saved := choice.usable[0]):
+                return replace(
+                    relaunch.leave_behind(), messages=[f"this trial has other values than {saved.location}, so it trains anew"]
+                )
+            choice.is_restart = relaunch.is_restart
+            return choice
+
+        choice, shared = find_checkpoint(self.training, choose, patterns=request.patterns)
+        if outranks_scattered(request.named.path, choice):
+            choice.usable, choice.compared = [], None
         return choice, shared
+
+    def note_launch(self, optimizers: Sequence[Optimizer]) -> None:
+        """Comes before the optimizers are loaded, and before or after `resume`. Only the first call counts. A collective call."""
+        if self._hyperparameters is None:
+            self._hyperparameters = initial_hyperparameters(optimizers)
+            if self.launch is not None and not self.launch.hyperparameters:
+                self.launch = replace(self.launch, hyperparameters=self._hyperparameters)
+            self._admit()
+
+    def _admit(self) -> None:
+        if (saved := self._compared) is not None:
+            if self._hyperparameters is None:
+                return
+            self._compared = None
+            from_first_worker(lambda: self._compare(saved))
+        self.begin_saves()
+
+    def _compare(self, saved: Manifest) -> None:
+        if self.launch and saved.launch and (found := differences(self.launch, saved.launch)):
+            refuse(saved, found, self.training.folder)
+
+    @property
+    def is_admitted(self) -> bool:
+        """After `resume`: whether the launch has begun to change the folder. Otherwise it waits for `note_launch`."""
+        return self._unbegun is None
+
+    def begin_saves(self) -> None:
+        """Claims the folder, and cleans it up. Idempotent. A collective call."""
+        choice, self._unbegun = self._unbegun, None
+        if choice is None:
+            return
+        self.saves.begin(choice)
+        if choice.usable or not (choice.plain or self.training.names_checkpoint):
+            log_choice(choice, self.training.job)
+        if choice.is_restart and choice.usable:
+            self._renew_world(choice.usable[0])
+
+    def _renew_world(self, saved: Manifest) -> None:
+        """The agents of this world may restart its workers before their first save, when all earlier agents have left."""
+        now, before = self.launch, saved.launch
+        if now and before and (differences(now, before) or not saved.is_in(self.training.folder)):
+            with suppress(OSError):
+                self.saves.amend(launch=replace(before, world=now.world))
 
     def _continues(self, last: "TrainingRun", folder: str) -> bool:
         """Whether the program calls its last training again: after an error or a `break`, or with a higher limit."""
@@ -199,6 +265,7 @@ class TrainingRun:
             messages=["continuing the last training. To begin another, pass name="],
             refused=without(failed, skipped),
             skipped=skipped,
+            origin=last.saves.origin,
         )
         await_files(choice, self.training, may_vote=False)  # the program may have deleted some itself
         self.saves.checkpoints = choice.usable
@@ -208,7 +275,7 @@ class TrainingRun:
 
     def _record_of(self, job: str) -> Record:
         if job not in self._program.records:
-            self._program.records[job] = read_record(self.client, job)
+            self._program.records[job] = self._program.read_record(job)
         return self._program.records[job]
 
     def section(self, section: AbstractContextManager[None] | None) -> None:
@@ -216,24 +283,6 @@ class TrainingRun:
         self._section.close()
         if section is not None:
             self._section.enter_context(section)
-
-    def note_launch(self, optimizers: Sequence[Optimizer]) -> None:
-        """Comes before the optimizers are loaded. Only the first call counts."""
-        if self.launch is None:
-            self.launch = this_launch(optimizers)
-
-    def check_relaunch(self, *, is_finished: bool) -> None:
-        """Raises ConfigError if this launch was meant to train with other settings. A collective call."""
-        launch = self.launch
-        if launch is None or self.has_trained or not self.saves.checkpoints:
-            return
-        saved = self.saves.checkpoints[0]
-
-        def check(agents: list[AgentStart | None]) -> None:
-            if saved.job == self.training.job and saved.job != job_to_continue(self._resume_from):
-                Relaunch(self.saves, launch, agents).check(is_finished=is_finished, named=self._named)
-
-        from_all_workers(AgentStart.of_this_worker(), check)
 
     def begin_loop(self, step: int = 0) -> None:
         """The training goes on after this step. From now on signals are notices; before, there is nothing to save."""
@@ -331,13 +380,13 @@ class TrainingRun:
         """
         saved = replace(self.describe(location, progress), late_files=parts.names, scattered=parts.are_scattered)
         saved = replace(saved, has_other_files=saved.scattered and has_other_files)
-        self.saves.add(record_checkpoint(self.client, saved, writes=self.saves.writes))
+        self.saves.add(record_checkpoint(saved, writes=self.saves.writes))
 
     def record_completed(self) -> None:
         """Records the resumed checkpoint if its world was killed just before that. A collective call."""
         saved = self.saves.checkpoints[0]
         if saved.rotation_due and not saved.announced and saved.job == self.training.job:
-            self.saves.checkpoints[0] = record_checkpoint(self.client, saved, writes=self.saves.writes)
+            self.saves.checkpoints[0] = record_checkpoint(saved, writes=self.saves.writes)
 
     def describe(self, location: str | os.PathLike[str], progress: Progress) -> Manifest:
         """The manifest of a new checkpoint of the last step."""
@@ -362,6 +411,7 @@ class TrainingRun:
             failed_sizes=self.growth.failed_sizes,
             launch=self.launch,
             follows_save=self.saves.has_finished_save,
+            origin=self.saves.origin,
         )
 
     def finish(self, *, early: bool = False, is_final: bool = False, loads_best: bool = False) -> None:

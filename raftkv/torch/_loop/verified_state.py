@@ -24,7 +24,7 @@ from raftkv.errors import ConfigError
 from raftkv.torch._loop import generators, positions
 from raftkv.torch._loop.agreement import any_worker, world_rank, world_size
 from raftkv.torch._loop.devices import on_own_device
-from raftkv.torch._loop.digests import Digests, entries_of, listed, verify
+from raftkv.torch._loop.digests import SAMPLES, Digests, entries_of, is_exempt, listed, verify, way_out
 from raftkv.torch._loop.generators import States
 from raftkv.torch._loop.load_planner import Forms, load_checkpoint
 from raftkv.torch._loop.moved_entries import Marks, MovedEntries, give_new_memory, give_saved_forms, shaped_by_rank
@@ -148,6 +148,16 @@ class VerifiedState:
         if names and not self.ranks.irreplaceable:  # replaces the limit of a refusal, so that it ends with this training
             self._limit_sizes(range(1, world_size() + 1), positions.reason(names))
 
+    def check_samples(self, workers: int) -> None:
+        """For a loop without an ElasticSampler, which that other number of workers has saved. A loader has `check_resume`."""
+        if self._needs_positions and not any(map(positions.readers_in, self.state.values())) and not is_exempt(SAMPLES):
+            self._limit_sizes([workers], "the samples of a step may depend on the number of workers", [SAMPLES])
+            raise ConfigError(
+                f"cannot resume on {world_size()} workers instead of {workers}: samples may be skipped or repeated. If --nnodes"
+                f" admits {workers} workers, the job waits for them. To resume at any size, choose the samples with an"
+                f" ElasticSampler. If they do not depend on the size, or do not matter, {way_out([SAMPLES])}"
+            )
+
     def _initial_positions(self, saved: Digests) -> list[str]:
         """The checkpoint of a single worker cannot show what differs."""
         if saved.workers > 1 or world_size() == 1:
@@ -187,7 +197,7 @@ class VerifiedState:
             log("the state is not verified, because the program's planner may change it")
         else:
             checked = verifiable(self.state)
-            verify(saved.only(loaded).below(checked), _values(checked), holders_of(self.state), by_rank=True)
+            verify(saved.only(loaded).below(checked), _values(checked), by_rank=True)
         return states
 
     def _check_growth(self, saved: Digests) -> tuple[Digests, State]:

@@ -255,7 +255,7 @@ class KeptState:
 def _load_and_verify(state: State, copy: Copy) -> None:
     load_state_dicts(state, copy.values())
     checked = verifiable(state)
-    verify(copy.digests.below(checked), labelled(checked, state_dicts(checked)), holders_of(state), alone=True)
+    verify(copy.digests.below(checked), labelled(checked, state_dicts(checked)), alone=True)
 
 
 def _from_last_step(watched: _Watched, make: Callable[[Label, State], Result]) -> Result | None:
