@@ -55,15 +55,20 @@ def test_forgotten_optimizer_is_refused_and_the_way_out_works(tmp_path, monkeypa
     ("saved", "live", "message"),
     [
         ({"weight": torch.ones(2)}, {"weight": torch.ones(2).half()}, "not verified"),
-        ({"window": torch.ones(2)}, {"window": torch.zeros(2)}, "WARNING: the load has not restored it.window"),
-        ({"lr": 0.1}, {"lr": 0.2}, "WARNING: the load has not restored it.lr"),
-        ({"param_groups": [torch.tensor(0.1)]}, {"param_groups": [torch.tensor(0.2)]}, "WARNING"),
         ({"unknown": range(2)}, {"unknown": range(2)}, "not verified"),
     ],
 )
-def test_change_that_may_be_intended_is_reported(capsys, saved, live, message):
+def test_an_entry_that_cannot_be_compared_is_reported(capsys, saved, live, message):
     verify(Digests.of({"it": saved}), {"it": live})
     assert message in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("saved", "live"), [(torch.ones(2), torch.zeros(2)), (0.1, 0.2)])
+def test_any_changed_entry_fails_unless_it_is_accepted(monkeypatch, saved, live):
+    with pytest.raises(ConfigError, match=r"has not restored it\.value.*RAFTKV_UNVERIFIED='it\.value'"):
+        verify(Digests.of({"it": {"value": saved}}), {"it": {"value": live}})
+    monkeypatch.setenv("RAFTKV_UNVERIFIED", "it.value")
+    verify(Digests.of({"it": {"value": saved}}), {"it": {"value": live}})
 
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16, torch.bool, torch.complex64])

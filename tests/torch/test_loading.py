@@ -9,6 +9,7 @@ import pytest
 import torch
 import torch.distributed.checkpoint as dcp
 
+from raftkv.errors import ConfigError
 from raftkv.torch._loop.load_planner import load_checkpoint
 from raftkv.torch._loop.staging import write_async
 from raftkv.torch._loop.state import load_state_dicts, state_dicts, values_of
@@ -91,10 +92,12 @@ def test_survivor_goes_back_to_the_moments_of_a_checkpoint(tmp_path, habit, is_t
     assert training.train() == wanted
 
 
-def test_entries_that_the_state_does_not_have_yet_are_reported(tmp_path, capsys):
+def test_entries_that_the_state_does_not_have_yet_fail_unless_they_are_accepted(tmp_path, monkeypatch):
     dcp.save({"averages": {"weight": torch.ones(1)}, "step": 1, "unwanted": 1}, checkpoint_id=tmp_path)
-    load_checkpoint({"averages": {}, "step": 0}, str(tmp_path))
-    assert "1 of the checkpoint's entries are not loaded, such as averages.weight" in capsys.readouterr().err
+    with pytest.raises(ConfigError, match=r"RAFTKV_UNVERIFIED='averages\.weight'"):
+        load_checkpoint({"averages": {}, "step": 0}, str(tmp_path))
+    monkeypatch.setenv("RAFTKV_UNVERIFIED", "averages.weight")
+    assert "step" in load_checkpoint({"averages": {}, "step": 0}, str(tmp_path))
 
 
 @pytest.mark.parametrize(("first", "saved"), [([torch.zeros(1)], [torch.ones(1)]), ([], [0.5, 0.25])])

@@ -222,6 +222,11 @@ class TrainingRun:
         """After `resume`: whether the launch has begun to change the folder. Otherwise it waits for `note_launch`."""
         return self._unbegun is None
 
+    @property
+    def has_incomplete_saves(self) -> bool:
+        """Whether `begin_saves` has yet to deal with any."""
+        return self._unbegun is not None and bool(self._unbegun.refused or self._unbegun.skipped)
+
     def begin_saves(self) -> None:
         """Claims the folder, and cleans it up. Idempotent. A collective call."""
         choice, self._unbegun = self._unbegun, None
