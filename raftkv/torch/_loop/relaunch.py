@@ -18,6 +18,7 @@ import os
 import posixpath
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import NoReturn
 
 from raftkv.client.jobs.attempts import AgentStart
@@ -91,7 +92,7 @@ class Relaunch:
         if self._is_same_launch and self._last is not None:
             return choose_checkpoint(training, self._record_of, earlier)
         if self._names_last():
-            return self._latest(self._own + self._where_it_saves())
+            return self._latest(self._nameable())
         if self._named and self._is_newly_named():
             return self.leave_behind()
         if training.has_consent:
@@ -115,27 +116,38 @@ class Relaunch:
     def _is_where_it_saves(self, location: str) -> bool:
         return resolved(posixpath.dirname(location)) in map(resolved, self._request.save_folders)
 
+    @cached_property
     def _plain(self) -> list[Manifest]:
         return plain_checkpoints(self._request.save_folders, self._request.patterns)
+
+    def _nameable(self) -> list[Manifest]:
+        """Those of which a program may name the last. Up to 0.9, manifests do not order jobs, so the named one decides."""
+        found = self._own + self._where_it_saves()
+        if (saved := self._named_among(found)) is None or any(each.origin for each in found):
+            return found
+        return [each for each in found if each.job == saved.job]
+
+    def _named_among(self, checkpoints: Sequence[Manifest]) -> Manifest | None:
+        return next((each for each in checkpoints if resolved(each.location) == resolved(self._named)), None)
 
     def _names_last(self) -> bool:
         """A later checkpoint that is unusable counts as the last too. A survivor's does not count, because no program finds it."""
         training, named = self._training, self._named
         if not named:  # Lightning finds none without `save_last`
-            return self._request.named.means_last and bool(self._where_it_saves() or self._plain())
-        found = self._own + self._where_it_saves()
-        saved = next((each for each in found if resolved(each.location) == resolved(named)), None)
+            return self._request.named.means_last and bool(self._where_it_saves() or self._plain)
+        found = self._nameable()
+        saved = self._named_among(found)
         if saved is None or read_named(saved.location) is None:
             if not self._is_where_it_saves(named) or (self._is_recorded_name() and not is_resumable(named)):
                 return False
-            highest = max((each.step for each in found + self._plain()), default=None)
+            highest = max((each.step for each in found + self._plain), default=None)
             is_beyond = highest is not None and (step_of(named) or 0) > highest
             return self._request.named.means_last or is_beyond
         if saved.training != training.name:
             return False
         if self._request.named.means_last or saved.unfinished:
             return True
-        job = latest_job(training, found) if any(each.origin for each in found) else saved.job
+        job = latest_job(training, found)
         line = [each for each in found if (each.job, each.training) == (job, training.name) and not each.unfinished]
         origin = (last_of(line) or saved).origin or Origin()
         steps = [each.step for each in line if each.serial > origin.serial and not each.survivor]
@@ -143,7 +155,7 @@ class Relaunch:
         return saved.job == job and saved.serial > origin.serial and saved.step >= max(steps, default=0)
 
     def _later_plain(self, origin: Origin) -> list[Manifest]:
-        return [each for each in self._plain() if each.step > origin.step and not is_unrecorded(each.location)]
+        return [each for each in self._plain if each.step > origin.step and not is_unrecorded(each.location)]
 
     def _before(self) -> Manifest | None:
         """The last checkpoint of the training that this launch would continue or overwrite, of any job."""
@@ -182,7 +194,7 @@ class Relaunch:
 
     def _without_own(self, choice: Choice, plain: Manifest | None = None) -> Choice:
         serial = highest_serial(self._training, self._nearby, self._own)
-        step = max((each.step for each in self._plain()), default=0)
+        step = max((each.step for each in self._plain), default=0)
         return replace(choice, usable=[], serial=serial, origin=Origin(serial, step), plain=plain)
 
     def _latest(self, checkpoints: Sequence[Manifest]) -> Choice:
@@ -195,12 +207,12 @@ class Relaunch:
                 raise
             choice = Choice()
         else:
-            plain = self._later_plain(choice.origin) if choice.usable else self._plain()
+            plain = self._later_plain(choice.origin) if choice.usable else self._plain
             plain = [each for each in plain if not choice.usable or each.step > choice.usable[0].step]
         if not plain:
             return choice
-        is_named = [each for each in plain if each.step == plain[0].step and resolved(each.location) == resolved(self._named)]
-        return self._without_own(replace(choice, messages=[]), (is_named or plain)[0])
+        named = self._named_among([each for each in plain if each.step == plain[0].step])
+        return self._without_own(replace(choice, messages=[]), named or plain[0])
 
     def _compare(self) -> None:
         saved, folder = self._reference, self._training.folder
@@ -225,7 +237,7 @@ class Relaunch:
         elif is_in_first_save(training.folder, training.job) or self._record_of(training.job).without_manifest:
             return
         elif not any(each.job == training.job for each in found):
-            others += self._plain()
+            others += self._plain
         if others:
             latest = max(others, key=lambda each: (each.serial, each.step))
             owner = f"job {latest.job}" if latest.job else "a run without raftkv"
