@@ -18,7 +18,7 @@ from raftkv.torch._adapters.lightning_state import TrainerState, replicates
 from raftkv.torch._loop.agreement import any_worker
 from raftkv.torch._loop.async_saves import AsyncSaves, copied
 from raftkv.torch._loop.generators import get_states
-from raftkv.torch._loop.patching import is_older, replaced
+from raftkv.torch._loop.patching import guarded_rmtree, is_older, replaced
 from raftkv.torch._loop.program import absolute, log, log_once
 from raftkv.torch._loop.records import record_checkpoint
 from raftkv.torch._loop.training import TrainingRun
@@ -143,7 +143,8 @@ class Recorder:
     def _remove(self, remove: Callable[[Any], None], filepath: Any) -> None:
         location, saves = absolute(filepath), self._run.saves
         if not self._is_needed(location):
-            remove(filepath)
+            with guarded_rmtree():
+                remove(filepath)
             return
         self._replaced.add(location)
         if not saves.has_diverged:  # a later world does not know of the divergence until its first save
@@ -153,7 +154,8 @@ class Recorder:
         for location in sorted(self._replaced):
             if not self._is_needed(location):
                 self._replaced.remove(location)
-                self._remove_now(location)
+                with guarded_rmtree():
+                    self._remove_now(location)
                 if self._run.saves.writes:
                     self._run.saves.remove_orphans(posixpath.dirname(location))
 

@@ -1,10 +1,16 @@
 """Reaches into other libraries where they have no hook."""
 
 import gc
+import os
 import re
-from collections.abc import Iterator
+import shutil
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import wraps
+from pathlib import Path
 from typing import Any, TypeVar
+
+from raftkv.training import manifest
 
 Instance = TypeVar("Instance")
 
@@ -30,6 +36,25 @@ def replaced(owner: Any, **values: Any) -> Iterator[None]:
         for name in values:
             vars(owner).pop(name, None)
         vars(owner).update(before)
+
+
+@contextmanager
+def guarded_rmtree(may_delete: Callable[[str], bool] = lambda _: True) -> Iterator[None]:
+    """For a framework's rotation: a checkpoint loses its manifest last. `may_delete` gets the real path of each directory."""
+    rmtree = shutil.rmtree
+
+    @wraps(rmtree)
+    def guarded(path: Any, *args: Any, **options: Any) -> None:
+        folder = Path(os.fsdecode(path))
+        if options.get("dir_fd") is None and not folder.is_symlink():
+            if not may_delete(os.path.realpath(folder)):
+                return
+            if (folder / manifest.NAME).exists():
+                manifest.remove_contents(str(folder))
+        rmtree(path, *args, **options)
+
+    with replaced(shutil, rmtree=guarded):
+        yield
 
 
 def instances_of(kind: type[Instance]) -> list[Instance]:
