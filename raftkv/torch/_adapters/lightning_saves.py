@@ -151,7 +151,8 @@ class Recorder:
             saves.amend([each.location for each in saves.checkpoints].index(location), removal_due=True)
 
     def _remove_replaced(self) -> None:
-        for location in sorted(self._replaced):
+        latest = {each.location for each in self._run.saves.checkpoints[:1]}  # its successor may have had swapped weights
+        for location in sorted(self._replaced - latest):
             if not self._is_needed(location):
                 self._replaced.remove(location)
                 with guarded_rmtree():
