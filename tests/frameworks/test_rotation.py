@@ -11,7 +11,7 @@ import pytest
 import torch
 import transformers
 from lightning.pytorch.callbacks import ModelCheckpoint
-from lightning.pytorch.plugins.io import TorchCheckpointIO
+from lightning.pytorch.plugins.io import AsyncCheckpointIO, TorchCheckpointIO
 
 from raftkv.training import manifest
 from tests.frameworks import programs
@@ -113,6 +113,11 @@ def test_lightning_keeps_its_last_usable_checkpoint_when_a_hook_begins_to_swap_w
     job = Job(endpoints, tmp_path, swapping)
     job.run(crash=10)
     assert "resuming after step 4 " in job.run().output
+
+
+def test_lightnings_limit_holds_after_a_last_save_in_the_background(endpoints, tmp_path):
+    Job(endpoints, tmp_path, "lightning", keep=1, plugin=AsyncCheckpointIO).run()
+    assert [each.name for each in tmp_path.glob("saved/**/*.ckpt")] == ["epoch=1-step=12.ckpt"]
 
 
 # --- planned stops

@@ -151,7 +151,9 @@ class Recorder:
             saves.amend([each.location for each in saves.checkpoints].index(location), removal_due=True)
 
     def _remove_replaced(self) -> None:
-        latest = {each.location for each in self._run.saves.checkpoints[:1]}  # its successor may have had swapped weights
+        """The latest usable checkpoint stays if its successor has had swapped weights. A removal waits for a save in flight."""
+        is_in_flight = self._async is not None and self._async.saves.step is not None
+        latest = set() if is_in_flight else {each.location for each in self._run.saves.checkpoints[:1]}
         for location in sorted(self._replaced - latest):
             if not self._is_needed(location):
                 self._replaced.remove(location)
