@@ -13,7 +13,7 @@ import raftkv.torch.lightning
 import raftkv.torch.transformers
 from raftkv.torch import checkpoint
 from tests.frameworks.programs import note
-from tests.frameworks.worlds import Job
+from tests.frameworks.worlds import ANY_SAMPLES, Job
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -149,10 +149,13 @@ def test_training_continues_exactly(endpoints, tmp_path, program, habit, faults)
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("program", [with_transformers, with_lightning])
 @pytest.mark.parametrize(("habit", "workers"), [("shuffles", 1), ("shuffles with its own generator", 2)])
-def test_skipping_other_samples_than_were_trained_is_reported(endpoints, tmp_path, program, habit, workers):
+def test_skipping_other_samples_than_were_trained_fails_until_it_is_accepted(endpoints, tmp_path, program, habit, workers):
     job = Job(endpoints, tmp_path, program, habit=habit)
     job.run(workers, notice=8 if program is with_transformers else 14)
-    assert job.run(workers).output.count("WARNING: the samples that the resume skips") == 1
+    saved = {each: each.read_bytes() for each in tmp_path.glob("saved/**/[!.]*") if each.suffix in {".ckpt", ".safetensors"}}
+    assert "ConfigError: the samples that the resume skips" in job.run(workers, fails=True).output
+    assert saved == {each: each.read_bytes() for each in saved} != {}
+    assert job.run(workers, variables=ANY_SAMPLES).weights
 
 
 class Augmented:

@@ -21,7 +21,7 @@ from tests.frameworks.conftest import CALLER, ROOT
 from tests.frameworks.faults import die
 from tests.frameworks.test_callbacks import note_weights, rows
 from tests.frameworks.test_usual_programs import QUIET, calm_and_job
-from tests.frameworks.worlds import NO_TIME, PATIENCE_S, Job, Nodes, learning_rates
+from tests.frameworks.worlds import LATEST, NO_TIME, PATIENCE_S, Job, Nodes, learning_rates
 from tests.torch.agents import CLOCK, AgentsOfJob
 
 pytestmark = pytest.mark.filterwarnings("ignore")
@@ -147,7 +147,7 @@ def test_going_back_needs_no_restart_of_torchrun(testbed, tmp_path):
     job.forget()
     (tmp_path / "train.py").write_text(CALLER.format(root=str(ROOT), module=__name__, name="fit", args=[], options={}))
     torchrun = [*PRELOADED, *TORCHRUN, "--max-restarts=0", "--local-addr=127.0.0.1", *rendezvous_flags(job.name, endpoints)]
-    with AgentsOfJob(tmp_path, torchrun, [*PRELOADED, "train.py"], testbed.environment, "ttl=600") as agents:
+    with AgentsOfJob(tmp_path, torchrun, [*PRELOADED, "train.py"], testbed.environment | LATEST, "ttl=600") as agents:
         assert agents.add().wait() == 0
         assert agents.said(r"resuming after step (\d)") == ["6", "3"]
 
@@ -179,11 +179,17 @@ def test_a_training_that_never_had_an_earlier_checkpoint_goes_to_its_start(endpo
     assert "raftkv: WARNING" not in again.output
 
 
+def after_accepting_the_error(job):
+    assert "RAFTKV_UNVERIFIED='on_train_epoch_end'" in job.run(fails=True).output
+    resumed = job.run(variables={"RAFTKV_UNVERIFIED": "on_train_epoch_end"})
+    assert "raftkv: on_train_epoch_end has failed" in resumed.output
+    return resumed
+
+
 def test_a_later_epoch_does_not_go_to_the_start(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, fit, habit="saves only weights")
     job.run(notice=6, variables=NO_TIME)
-    resumed = job.run()
-    assert "WARNING: on_train_epoch_end has failed" in resumed.output
+    resumed = after_accepting_the_error(job)
     assert len(resumed.of("rate")) == 3
 
 
@@ -192,7 +198,7 @@ def test_a_training_goes_to_its_start_only_once(endpoints, tmp_path):
     job.run(notice=3, variables=NO_TIME)
     job.run(fails=True)
     job.run(notice=3, variables=NO_TIME)
-    assert "WARNING: on_train_epoch_end has failed" in job.run().output
+    assert after_accepting_the_error(job).of("rate")
 
 
 def test_a_first_epoch_that_needs_no_batch_for_its_end_is_not_repeated(endpoints, tmp_path):
@@ -213,12 +219,12 @@ def test_the_job_goes_back_no_more_once_the_hook_has_failed_with_its_batches(end
 
 
 @pytest.mark.exhaustive
-def test_a_job_that_would_not_go_back_keeps_its_warning_after_such_a_failure(endpoints, tmp_path):
+def test_a_job_that_would_not_go_back_may_accept_the_error_after_such_a_failure(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, fit, every=2)
     job.run(habit="has a bug", fails=True)
     for path in tmp_path.glob("saved/*step=4.ckpt"):
         path.write_text("")
-    assert "WARNING: on_train_epoch_end has failed" in job.run().output
+    assert after_accepting_the_error(job).of("rate")
 
 
 @pytest.mark.exhaustive
@@ -232,13 +238,12 @@ def test_two_notices_in_one_validation_go_back_twice(endpoints, tmp_path):
 
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize(("notice", "epochs"), [(3, 1), (6, 3)], ids=["no step follows", "damaged"])
-def test_without_a_place_to_go_back_to_the_error_is_a_warning(endpoints, tmp_path, notice, epochs):
+def test_without_a_place_to_go_back_to_the_error_fails_until_it_is_accepted(endpoints, tmp_path, notice, epochs):
     job = Job(endpoints, tmp_path, fit, epochs=epochs)
     job.run(notice=notice, variables=NO_TIME)
     for path in tmp_path.glob("saved/epoch*.ckpt"):
         path.write_text("")
-    resumed = job.run()
-    assert "WARNING: on_train_epoch_end has failed" in resumed.output
+    resumed = after_accepting_the_error(job)
     assert len(resumed.of("rate")) == 3 * epochs - notice
 
 

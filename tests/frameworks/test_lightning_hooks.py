@@ -1,6 +1,7 @@
 """What Lightning's hooks do around a save or a resume is in the resumed training exactly once, or a warning names it."""
 
 import os
+import re
 import signal
 
 import lightning.pytorch as pl
@@ -120,16 +121,17 @@ def test_hook_takes_effect_exactly_once(endpoints, tmp_path, habit, faults):
 
 
 @pytest.mark.parametrize(
-    ("habit", "warning"),
+    ("habit", "error"),
     [
         ("shrinks a weight", "has run again after the resume and has changed model.network.0.bias,"),
         ("counts", "has run again after the resume and has changed callbacks.Counter.epochs,"),
     ],
 )
-def test_hook_that_makes_a_resume_differ_is_reported(endpoints, tmp_path, habit, warning):
+def test_hook_that_makes_a_resume_differ_fails_until_it_is_accepted(endpoints, tmp_path, habit, error):
     job = Job(endpoints, tmp_path, fit, habit=habit)
     job.run(notice=7)
-    assert job.run().output.count(warning) == 1
+    assert error in (output := job.run(fails=True).output)
+    assert job.run(variables={"RAFTKV_UNVERIFIED": re.search("RAFTKV_UNVERIFIED='(.*)'", output)[1]}).of("rate")
 
 
 def test_on_train_start_may_change_the_state_as_with_lightning_alone(endpoints, tmp_path):

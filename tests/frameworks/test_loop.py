@@ -84,12 +84,12 @@ def test_the_sampler_takes_a_position_on_any_number_of_workers():
     assert [rest_of_epoch(checkpoint.Position(1, 12), workers) for workers in (2, 3)] == [whole[12:]] * 2
 
 
-def test_outside_a_job_a_loop_has_its_batches_and_saves_nothing(tmp_path):
+def test_outside_a_job_a_loop_has_its_batches_and_saves(tmp_path):
     loader = DataLoader(range(6), batch_sampler=checkpoint.ElasticSampler(range(6), global_batch=4, shuffle=False))
     with checkpoint.steps({}, tmp_path, total=3, every=1, loader=loader) as loop, loop.paused():
         seen = [(loop.position, loop.batches[0][0].tolist()) for _ in loop]
     assert seen == [((0, 0), [0, 1, 2, 3]), ((0, 4), [4, 5]), ((1, 0), [0, 1, 2, 3])]
-    assert list(tmp_path.iterdir()) == []
+    assert len([*tmp_path.glob("step-*/.metadata")]) == 3
 
 
 def test_an_older_lightning_is_refused_in_one_line(monkeypatch):

@@ -23,7 +23,7 @@ from tests.frameworks.conftest import CALLER, ROOT
 from tests.frameworks.programs import note
 from tests.frameworks.slurm import running
 from tests.frameworks.test_usual_programs import QUIET
-from tests.frameworks.worlds import Job, trained
+from tests.frameworks.worlds import ANY_SAMPLES, Job, trained
 from tests.harness.raftkv import RaftkvCluster
 from tests.torch.agents import AgentsOfJob, wait_until
 
@@ -167,7 +167,7 @@ def with_a_later_training(habit, notice=0):
 def test_the_position_of_a_finished_training_does_not_limit_a_later_one(endpoints, tmp_path, habit, other):
     job = Job(endpoints, tmp_path, with_a_later_training, habit=habit)
     job.run(2, notice=1)
-    assert job.run(other).of("step") == [2, 3]
+    assert job.run(other, variables=ANY_SAMPLES).of("step") == [2, 3]
 
 
 def test_a_job_that_has_lost_a_node_waits_without_a_restart_and_then_asks_for_a_requeue(testbed, tmp_path):
@@ -240,10 +240,11 @@ def without_iterator(habit, notice=0):
             signal.raise_signal(signal.SIGTERM)
 
 
-def test_a_loader_without_an_iterator_shrinks_with_a_warning(endpoints, tmp_path):
+def test_a_loader_without_an_iterator_shrinks_only_if_that_is_accepted(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, without_iterator, habit="halves")
     job.run(2, notice=3)
-    assert "keep the size with a fixed --nnodes" in job.run(1).output
+    assert "RAFTKV_UNVERIFIED='samples'" in job.run(1, fails=True).output
+    assert "resuming after step 3" in job.run(1, variables=ANY_SAMPLES).output
 
 
 @pytest.mark.exhaustive

@@ -19,7 +19,7 @@ from tests.campaigns import campaign
 from tests.frameworks import tiny
 from tests.frameworks.faults import Fault
 from tests.frameworks.programs import Draws, note, sharded
-from tests.frameworks.worlds import Job, Nodes
+from tests.frameworks.worlds import ANY_SAMPLES, Job, Nodes
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -78,7 +78,7 @@ def test_each_rank_continues_its_draws_and_its_values(endpoints, tmp_path, habit
 )
 def test_new_rank_repeats_the_draws_of_another_only_if_the_program_seeds_them_alike(endpoints, tmp_path, habit, wanted):
     job = Job(endpoints, tmp_path, drawing, habit=habit)
-    worlds = job.run(2, notice=2), job.run(1, notice=4), job.run(3)
+    worlds = job.run(2, notice=2), job.run(1, notice=4, variables=ANY_SAMPLES), job.run(3, variables=ANY_SAMPLES)
     assert distinct(*worlds) == [wanted] * 3
     assert ("not verified" in worlds[2].output) == (habit == "sharded")
 
@@ -88,7 +88,10 @@ def test_new_rank_without_a_generator_of_its_own_is_refused(endpoints, tmp_path,
     job = Job(endpoints, tmp_path, drawing, habit="own generator")
     job.run(workers, notice=3)
     assert "each rank has its own draws.state" in job.run(workers + 1, fails=True).output
-    assert job.run(workers + 1, variables={"RAFTKV_UNVERIFIED": "draws"}).of("loss")
+    assert (
+        "RAFTKV_UNVERIFIED='draws,samples'" in job.run(workers + 1, fails=True, variables={"RAFTKV_UNVERIFIED": "draws"}).output
+    )
+    assert job.run(workers + 1, variables={"RAFTKV_UNVERIFIED": "draws,samples"}).of("loss")
 
 
 @pytest.mark.parametrize(("habit", "resumed"), [("", 6), ("own generator", 4)])
@@ -123,7 +126,7 @@ def counting(notice=0, *, has_loader=True, stride=0, **options):
 def test_loop_grows_with_a_counter_and_a_new_rank_keeps_its_seed(endpoints, tmp_path, has_loader, workers):
     job = Job(endpoints, tmp_path, counting, has_loader=has_loader)
     assert "stay spares" not in job.run(workers, notice=2).output
-    grown = job.run(workers + 1)
+    grown = job.run(workers + 1, variables={} if has_loader else ANY_SAMPLES)
     assert sorted(grown.of("seed")) == [*range(workers + 1)]
     assert ("had their own tokens." in grown.output) == (workers > 1)
 
@@ -152,7 +155,7 @@ def test_value_may_be_a_tensor_on_one_rank_and_a_number_on_another(endpoints, tm
     wanted = [[evaluator, "tensor(0.5000)", "tensor(0.5000)"], [1 - evaluator, "1000000000.0", "None"]]
     assert sorted(resumed.of("best")) == sorted(wanted)
     assert "raftkv: WARNING" not in resumed.output
-    assert len(job.run(3, total=3).of("best")) == 3
+    assert len(job.run(3, total=3, variables=ANY_SAMPLES).of("best")) == 3
 
 
 class Mean:
@@ -175,11 +178,11 @@ def reducing():
     checkpoint.save(state, "saved", 1 + 2 * ("draws" in state))
 
 
-def test_state_may_differ_by_the_rounding_of_a_reduction_and_a_save_limits_the_size(endpoints, tmp_path):
+def test_state_may_differ_by_rounding_if_that_is_accepted_and_a_save_limits_the_size(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, reducing)
     assert "stay spares" not in job.run().output
-    output = job.run(3).output
-    assert "WARNING: the load has not restored mean.values" in output
+    assert "the load has not restored mean.values" in job.run(3, fails=True).output
+    output = job.run(3, variables={"RAFTKV_UNVERIFIED": "mean,samples"}).output
     assert output.count("needs at most 3 workers") == 1
 
 
@@ -200,10 +203,11 @@ def test_load_restores_the_generators_on_request_and_warns_otherwise(endpoints, 
     assert ["generators=True" in each.output for each in (plain, restored)] == [True, False]
 
 
-def test_load_reports_another_number_of_workers(endpoints, tmp_path):
+def test_load_refuses_another_number_of_workers(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, by_hand)
-    outputs = [job.run(workers).output for workers in (1, 1, 2)]
-    assert ["the number of workers has changed" in each for each in outputs] == [False, False, True]
+    job.run()
+    assert "cannot resume on 2 workers instead of 1" in job.run(2, fails=True).output
+    assert job.run(2, variables=ANY_SAMPLES).of("draws")
 
 
 def accelerated(*, prepares_scheduler=False, decay=0.9, dropout=0.0, notice=0):

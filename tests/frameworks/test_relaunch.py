@@ -20,12 +20,11 @@ from raftkv.torch import checkpoint
 from raftkv.torch._loop import program
 from raftkv.training.resume import mark_succeeded
 from tests.frameworks import programs
-from tests.frameworks.worlds import Job
+from tests.frameworks.worlds import LATEST, Job
 from tests.torch.agents import Agent, agents
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
-LATEST = {"RAFTKV_RESUME_FROM": "latest"}
 RESTART = AgentStart(0, 0, 0, 0).environment()
 TRAINERS = ["transformers", "lightning"]
 

@@ -94,11 +94,11 @@ def test_a_loss_that_is_divided_by_the_tokens_of_a_step_is_not_weighted_twice(jo
 
 @pytest.mark.sampled(2)
 @each_program
-def test_another_order_is_reported_and_another_global_batch_is_refused(job, program):
+def test_another_order_and_another_global_batch_are_refused(job, program):
     changed = job()
     changed.run(notice=2)
     assert "cannot resume with global_batch=16" in changed.run(global_batch=16, fails=True).output
-    output = changed.run(2, seed=1, fails=program == "loop").output
+    output = changed.run(2, seed=1, fails=True).output
     assert ("cannot resume" if program == "loop" else "the samples that the resume skips are not those") in output
 
 

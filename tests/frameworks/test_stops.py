@@ -20,7 +20,7 @@ from tests.frameworks.conftest import CALLER, ROOT
 from tests.frameworks.programs import note
 from tests.frameworks.test_callbacks import rows
 from tests.frameworks.test_usual_programs import QUIET
-from tests.frameworks.worlds import REQUEUED, Job
+from tests.frameworks.worlds import LATEST, REQUEUED, Job
 from tests.torch.agents import AgentsOfJob
 
 pytestmark = pytest.mark.filterwarnings("ignore")
@@ -226,7 +226,7 @@ def test_a_new_embedded_run_trains_on_although_its_world_and_its_record_are_as_b
     for stop in (4, 0):
         script = CALLER.format(root=str(ROOT), module=__name__, name="with_lightning", args=[stop], options={})
         (tmp_path / "train.py").write_text(script)
-        with AgentsOfJob(tmp_path, torchrun, [*PRELOADED, "train.py"], testbed.environment, conf) as job:
+        with AgentsOfJob(tmp_path, torchrun, [*PRELOADED, "train.py"], testbed.environment | LATEST, conf) as job:
             assert job.add().wait() == 0
     events = map(json.loads, (tmp_path / "events").read_text().splitlines())
     assert [value for kind, value in events if kind == "step"] == STEPS

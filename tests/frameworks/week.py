@@ -35,10 +35,7 @@ class Launch(Job):
     def _forked(self, nodes, workers_of_node, options, variables):
         (node,) = nodes
         start = channel_of(node._inner).start._replace(attempt=self._attempt)
-        if hasattr(start, "first_world"):  # up to 0.9
-            start = start._replace(first_world=node.round.number)
-        else:
-            start = start._replace(revision=min(start.revision, node.round.token))
+        start = start._replace(revision=min(start.revision, node.round.token))
         self._agent = self._agent or start.environment()
         return super()._forked(nodes, workers_of_node, options, variables | self._agent)
 
@@ -176,8 +173,7 @@ class Week:
             must_start = outcome == "crashed"
         if outcome == "succeeded":
             self.succeeded.add(command)
-            if mark_succeeded := getattr(resume, "mark_succeeded", None):
-                mark_succeeded(command.job, str(self.project / command.folder))
+            resume.mark_succeeded(command.job, str(self.project / command.folder))
         if self.is_embedded:
             launch.forget()
         elif outcome == "succeeded":
@@ -216,7 +212,7 @@ class Week:
             assert not must_start, "this launch must not fail"
             changed = {name for name, _ in files_in(earlier).items() ^ files_in(self.project).items()}
             assert not changed, f"the failed launch has changed {sorted(changed)}"
-            assert resume.RESUME_FROM in world.output.rpartition("Error: ")[2], "the error names no remedy"
+            assert "another folder" in world.output.rpartition("Error: ")[2], "the error names no remedy"
             return outcome
         expected = self.expected_weights(command, earlier)
         assert outcome != "succeeded" or world.weights in expected, "the weights are not those of an undisturbed run"

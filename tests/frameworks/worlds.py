@@ -38,6 +38,8 @@ PATIENCE_S = campaign(120, 900)
 NO_TIME = {"RAFTKV_SHUTDOWN_TIMEOUT": "0"}
 """Variables with which a planned stop never waits for the end of an epoch. Otherwise it always does, also on a loaded machine."""
 REQUEUED = {"SLURM_RESTART_COUNT": "1"}
+ANY_SAMPLES = {"RAFTKV_UNVERIFIED": "samples"}
+LATEST = {"RAFTKV_RESUME_FROM": "latest"}
 
 
 @dataclass

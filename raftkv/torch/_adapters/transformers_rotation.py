@@ -60,9 +60,10 @@ class Rotation:
             counts_best = not saves.has_diverged and any(each.location == best for each in beyond(limit))
             old = [each for each in beyond(max(1, limit - counts_best)) if each.location != best]
             self._postponed.append(partial(self._delete, old, limit))
+        elif private.has_own_rotation(self._trainer):  # it may delete by other means than the guarded one
+            self._postponed.append(partial(self._rotate, folder, may_overwrite=False))
         else:
-            with suppress(_RepeatedDeletion), guarded_rmtree(partial(self._may_delete, set(), may_overwrite=may_overwrite)):
-                private.rotate(self._trainer, folder, by_time=not is_older(transformers.__version__, OLDEST))
+            self._rotate(folder, may_overwrite=may_overwrite)
         if not may_overwrite:
             self.finish()
 
@@ -70,6 +71,10 @@ class Rotation:
         """The latest checkpoint is final."""
         while self._postponed:
             self._postponed.pop(0)()
+
+    def _rotate(self, folder: str, *, may_overwrite: bool) -> None:
+        with suppress(_RepeatedDeletion), guarded_rmtree(partial(self._may_delete, set(), may_overwrite=may_overwrite)):
+            private.rotate(self._trainer, folder, by_time=not is_older(transformers.__version__, OLDEST))
 
     def _replaces_trainers(self) -> bool:
         """Whether the Trainer's rotation would choose a checkpoint that the job needs."""

@@ -210,11 +210,11 @@ def is_exempt(name: str) -> bool:
 
 
 def way_out(names: list[str]) -> str:
-    """The end of a message about these entries."""
+    """The end of a message about these entries. It keeps those that the variable has."""
     if len(names) > NAMED_ENTRIES:
         common = ".".join(os.path.commonprefix([name.split(".") for name in names]))  # noqa: RUF071  # of lists
         names = [common] if common else sorted({name.partition(".")[0] for name in names})
-    return f"set {UNVERIFIED}='{','.join(names)}'"
+    return f"set {UNVERIFIED}='{','.join(filter(None, [os.environ.get(UNVERIFIED), *names]))}'"
 
 
 def listed(names: list[str]) -> str:

@@ -77,13 +77,23 @@ def within_epoch(state: State, saved: Digests, initial: list[str]) -> list[str]:
     """The positions that keep a checkpoint at its size. `initial`: further ones, which differ in the state as it was built."""
     names = []
     for key, item in state.items():
-        finished = [saved.distinct(name) for name in saved.below([key]).entries if name.endswith(_FINISHED)]
-        if finished and all(each == {digest_of(True)} for each in finished):
+        if _has_finished_epoch(saved, key):
             continue
         names += [name for name in (*saved.positions, *initial) if f"{name}.".startswith(f"{key}.")]
         if any(map(_has_distributed_sampler, readers_in(item))):
             names.append(f"{key}.sampler")
     return sorted({name for name in names if not is_exempt(name)})
+
+
+def fit_any_size(state: State, saved: Digests) -> bool:
+    """Whether the state has loaders, and each has finished its epoch, or is listed in the variable UNVERIFIED."""
+    keys = [key for key, item in state.items() if readers_in(item)]
+    return bool(keys) and all(_has_finished_epoch(saved, key) or is_exempt(str(key)) for key in keys)
+
+
+def _has_finished_epoch(saved: Digests, key: object) -> bool:
+    finished = [saved.distinct(name) for name in saved.below([key]).entries if name.endswith(_FINISHED)]
+    return bool(finished) and all(each == {digest_of(True)} for each in finished)
 
 
 def _has_distributed_sampler(reader: Any) -> bool:

@@ -132,7 +132,7 @@ def _note_others(training: Training, choice: Choice, patterns: Sequence[str]) ->
         choice.messages.append(
             f"WARNING: job {training.job} starts from nothing: it has used {training.folder} before, but has no checkpoint there"
         )
-    return bool(choice.others or unknown)
+    return bool(unknown) or any(each.job == training.job or not each.unfinished for each in choice.others)
 
 
 def _moved(saved: Manifest, old: str, new: str) -> Manifest:

@@ -176,10 +176,7 @@ class Relaunch:
         """A recorded name is new again if a run without raftkv has saved a later step under it."""
         if (saved := self._before()) is None:
             return not self._record_of(self._training.job).without_manifest
-        return not self._is_recorded_name() or self._is_plain_from(saved.step + 1)
-
-    def _is_plain_from(self, step: int) -> bool:
-        return bool(self._named) and read_named(self._named) is None and (step_of(self._named) or -1) >= step
+        return not self._is_recorded_name() or (read_named(self._named) is None and (step_of(self._named) or 0) > saved.step)
 
     def leave_behind(self) -> Choice:
         """The training begins elsewhere than at the job's checkpoints, which no later world resumes."""
@@ -187,7 +184,8 @@ class Relaunch:
         try:
             choice = choose_checkpoint(training, self._record_of)
         except ConfigError:  # this node may not see the job's checkpoints, and must not overwrite them from an earlier step
-            if self._last is None and not self._is_plain_from(max(self._record_of(training.job).steps, default=0)):
+            is_own = (saved := read_named(self._named)) is not None and saved.job == training.job
+            if not (self._last or is_own or (step_of(self._named) or 0) >= max(self._record_of(training.job).steps, default=0)):
                 raise
             choice = Choice()
         return self._without_own(choice)
@@ -231,7 +229,7 @@ class Relaunch:
         if this_program().trainings[training.folder] > 1:
             return
         found = self._where_it_saves()
-        others = [each for each in found if each.job != training.job]
+        others = [each for each in found if each.job != training.job and (not each.unfinished or each.has_last_file())]
         if (last := self._last) is not None:
             others = [each for each in others if each.origin and each.training == last.training and each.serial > last.serial]
         elif is_in_first_save(training.folder, training.job) or self._record_of(training.job).without_manifest:

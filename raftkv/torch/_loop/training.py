@@ -438,6 +438,8 @@ class TrainingRun:
             self.saves.checkpoints = [each for each in self.saves.checkpoints if storage.exists(each.location)]
         if not self.saves.checkpoints:
             return
+        if self.has_trained:  # the one that remains may be of an earlier launch
+            self.saves.amend(launch=self.launch)
         stopped_in = self._program.world if early and not is_final else None
         if early and (loads_best or self.saves.checkpoints[0].step == self.step):
             self.saves.amend(ended="early", ended_step=self.step, stopped_in=stopped_in)

@@ -85,7 +85,7 @@ class VerifiedState:
         self.ranks = RankValues(holders_of(state), limit_sizes)
         self._limit_sizes = limit_sizes
         self._initial: Description | None = None
-        self._has_own_values = False
+        self._has_own_values = self._fits_any_size = False
 
     def describe(self) -> Description:
         """As `RankValues.describe`, without the models. Not collective."""
@@ -139,6 +139,7 @@ class VerifiedState:
         self._check_resume(saved, lambda: self._initial or self.describe())
 
     def _check_resume(self, saved: Digests, initial: Callable[[], Description]) -> None:
+        self._fits_any_size = positions.fit_any_size(self.state, saved)
         names = positions.within_epoch(self.state, saved, self._initial_positions(saved)) if self._needs_positions else []
         if names and world_size() < saved.workers:
             positions.refuse(names, saved.workers, self._limit_sizes)
@@ -149,8 +150,8 @@ class VerifiedState:
             self._limit_sizes(range(1, world_size() + 1), positions.reason(names))
 
     def check_samples(self, workers: int) -> None:
-        """For a loop without an ElasticSampler, which that other number of workers has saved. A loader has `check_resume`."""
-        if self._needs_positions and not any(map(positions.readers_in, self.state.values())) and not is_exempt(SAMPLES):
+        """For a loop without an ElasticSampler, which that other number of workers has saved. Follows `check_resume`."""
+        if self._needs_positions and not self._fits_any_size and not is_exempt(SAMPLES):
             self._limit_sizes([workers], "the samples of a step may depend on the number of workers", [SAMPLES])
             raise ConfigError(
                 f"cannot resume on {world_size()} workers instead of {workers}: samples may be skipped or repeated. If --nnodes"
