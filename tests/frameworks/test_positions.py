@@ -143,8 +143,8 @@ def test_the_checkpoint_of_a_single_worker_keeps_its_size_too(endpoints, tmp_pat
 @pytest.mark.parametrize(
     ("habit", "in_holder", "variables"),
     [
-        ("has only seeds", False, {}),
-        ("saves only a count", True, {}),
+        ("has only seeds", False, ANY_SAMPLES),
+        ("saves only a count", True, ANY_SAMPLES),
         ("has a sampler, and trains whole epochs", False, {}),
         ("", False, {"RAFTKV_UNVERIFIED": "loader"}),
     ],

@@ -18,7 +18,8 @@ from raftkv.torch._loop.agreement import world_rank, world_size
 from raftkv.torch._loop.async_saves import AsyncSaves, can_save_async, group_for_saves
 from raftkv.torch._loop.draws import Draws
 from raftkv.torch._loop.generators import get_states, set_states
-from raftkv.torch._loop.program import absolute, log, this_program
+from raftkv.torch._loop.outside import begin_outside
+from raftkv.torch._loop.program import absolute, in_job, log, this_program
 from raftkv.torch._loop.records import record_checkpoint
 from raftkv.torch._loop.sampler import ElasticSampler, first_batching, warn_of_other_batches
 from raftkv.torch._loop.shared_folder import reporting_free_space, warn_unless_shared
@@ -80,6 +81,8 @@ class CustomLoop:
 
     def steps(self, total: int, every: int, name: str | None, resume_from: str | None) -> Generator[int, None, None]:
         """Yields the steps after the latest checkpoint, and saves between them."""
+        if not in_job():
+            begin_outside()
         end_survivors()
         use_device_of(self._state)
         check_support(self._state)

@@ -5,11 +5,11 @@ import re
 import sys
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
-from typing import Any, Self
+from typing import Any, Self, cast
 
 from raftkv._torch_version import DECLINED
 from raftkv.client.jobs.worker import Place
-from raftkv.torch._loop.program import Program
+from raftkv.torch._loop.program import Program, program_at
 from raftkv.training.fence import Fence
 from raftkv.training.manifest import World
 from raftkv.training.resume import Record, mark_succeeded
@@ -38,14 +38,14 @@ class _NoJob:
     limit_sizes = done
 
 
-class OutsideProgram(Program):
-    """It has no client."""
+def begin_outside() -> None:
+    """Creates the state of this process. The workers of a declined adoption continue the job that it names."""
+    named = re.search(r"(?:^|,)\s*job\s*=\s*([^,]*[^,\s])", os.environ.get(DECLINED, ""))
+    program_at(Place(named[1] if named else LOCAL, "", 0), lambda place, fence: _Outside(place, cast("Any", None), fence))
 
-    @staticmethod
-    def place_of_process() -> Place:
-        """The workers of a declined adoption continue the job that it names."""
-        named = re.search(r"(?:^|,)\s*job\s*=\s*([^,]*[^,\s])", os.environ.get(DECLINED, ""))
-        return Place(named[1] if named else LOCAL, "", 0)
+
+class _Outside(Program):
+    """It has no client."""
 
     @property
     def job(self) -> _NoJob:

@@ -6,12 +6,12 @@ import math
 import os
 import uuid
 from collections import Counter, deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 from raftkv import __version__
 from raftkv.client import BlockingClient, Put, Version
@@ -270,14 +270,17 @@ _PROGRAM: list[Program] = []
 
 
 def this_program() -> Program:
-    """The state of this process."""
-    from raftkv.torch._loop.outside import OutsideProgram  # noqa: PLC0415 (a subclass)
+    """The state of this process. Outside a job, `program_at` has created it."""
+    if _PROGRAM and not in_job():
+        return _PROGRAM[0]
+    return program_at(place_from(), lambda place, fence: Program(place, connect(), fence))
 
-    place = place_from() if in_job() else OutsideProgram.place_of_process()
+
+def program_at(place: Place, create: Callable[[Place, ManifestFence], Program]) -> Program:
+    """Replaces the state of this process if that is of another place."""
     if not _PROGRAM or _PROGRAM[0].place != place:
         _end_program()
-        fence = ManifestFence(f"{place.node}/{place.token}")
-        _PROGRAM.append(Program(place, connect(), fence) if in_job() else OutsideProgram(place, cast("Any", None), fence))
+        _PROGRAM.append(create(place, ManifestFence(f"{place.node}/{place.token}")))
         atexit.register(_end_program)  # after the client's own handler, so that it runs before it
     return _PROGRAM[0]
 
