@@ -9,7 +9,7 @@ from tests.frameworks.week import Week
 
 pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
 
-SHORT = {"transformers": "3,5,7,8,23", "lightning": "1,2,4", "loop": "0,8,9,29"}
+SHORT = {"transformers": "3,5,7,21,23,54", "lightning": "1,2,4", "loop": "0,8,9,29"}
 """Release 0.9 fails these for each framework."""
 
 

@@ -209,7 +209,8 @@ class Week:
         self.story[-1] += f": {trained}, {outcome}{cause}, leaves {names(saved)}"
         self.story += [f"    {line}" for line in world.output.splitlines() if line.startswith("raftkv: ") or "Error: " in line]
         if outcome == "failed":
-            assert not must_start, "this launch must not fail"
+            has_lost_its_folder = self.project.name != "project" and not saved and "has no intact checkpoint" in world.output
+            assert not must_start or has_lost_its_folder, "this launch must not fail"
             changed = {name for name, _ in files_in(earlier).items() ^ files_in(self.project).items()}
             assert not changed, f"the failed launch has changed {sorted(changed)}"
             assert "another folder" in world.output.rpartition("Error: ")[2], "the error names no remedy"
@@ -224,6 +225,8 @@ class Week:
             self.writers[each], self.promised[each] = command, expected
         if outcome == "succeeded" and steps:
             steps = [*steps, steps[-1] + 1]
+            if self.settings.best and self.settings.limit == 1 and has_path(command) and not saved:
+                return outcome  # the Trainer keeps only its best checkpoint, which is in another folder
         self.check_retention(before, steps, saved, has_export=any(self.project.glob(f"{command.folder}/{EXPORT}")))
         return outcome
 

@@ -131,7 +131,7 @@ class Relaunch:
         return next((each for each in checkpoints if resolved(each.location) == resolved(self._named)), None)
 
     def _names_last(self) -> bool:
-        """A later checkpoint that is unusable counts as the last too. A survivor's does not count, because no program finds it."""
+        """A later checkpoint that is unusable counts as the last too. No program finds a survivor's, or an export."""
         training, named = self._training, self._named
         if not named:  # Lightning finds none without `save_last`
             return self._request.named.means_last and bool(self._where_it_saves() or self._plain)
@@ -147,6 +147,7 @@ class Relaunch:
             return False
         if self._request.named.means_last or saved.unfinished:
             return True
+        found = [each for each in found if saved.is_copy or not each.is_copy]
         job = latest_job(training, found)
         line = [each for each in found if (each.job, each.training) == (job, training.name) and not each.unfinished]
         origin = (last_of(line) or saved).origin or Origin()
