@@ -110,12 +110,12 @@ def with_class(framework, kind, **options):
         ("loop", Stamped),
     ],
 )
-def test_only_a_trained_tensor_that_the_load_itself_loses_fails_a_job(endpoints, tmp_path, framework, kind):
+def test_only_state_that_the_load_itself_loses_fails_a_job(endpoints, tmp_path, framework, kind):
     calm, job = (Job(endpoints, tmp_path / name, with_class, framework=framework, kind=kind) for name in ("calm", "stopped"))
     job.run(notice=3)
     resumed = job.run()
     assert resumed.weights == calm.run().weights != []
-    assert ("raftkv: WARNING" in resumed.output) == (kind is Stamped), resumed.output
+    assert ("not verified" in resumed.output) == (kind is Stamped), resumed.output
 
 
 def with_histogram(*, by_hand):

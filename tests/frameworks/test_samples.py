@@ -204,17 +204,16 @@ def test_the_folder_is_enough_without_the_record(job):
 
 @pytest.mark.sampled(2)
 @each_program
-def test_a_new_name_warns_and_keeps_the_checkpoints_from_which_another_can_resume(job):
+def test_a_new_name_keeps_the_checkpoints_from_which_another_can_resume(job, program):
     old = job()
     old.run(crash=10)
     saved = {path: path.read_bytes() for path in (old.folder / "saved").rglob("*") if path.is_file()}
-    fresh = job().run()
-    assert f"starts from nothing, although {old.folder}/saved" in fresh.output
-    assert f"RAFTKV_RESUME_FROM={old.name}" in fresh.output
+    has_own_folder = program == "lightning"  # a new version of its logger
+    assert f"checkpoints of job {old.name}" in job().run(fails=not has_own_folder).output
     assert {path: path.read_bytes() for path in saved} == saved
     assert "no checkpoint" in job().run(variables={"RAFTKV_RESUME_FROM": "misspelt"}, fails=True).output
     resumed = job().run(variables={"RAFTKV_RESUME_FROM": old.name})
-    assert (len(resumed.of("rate")), resumed.weights) == (4, fresh.weights)
+    assert (len(resumed.of("rate")), resumed.weights) == (4, job("undisturbed").run().weights)
 
 
 @each_program

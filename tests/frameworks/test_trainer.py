@@ -11,7 +11,7 @@ import transformers
 from raftkv.torch.transformers import attach
 from tests.campaigns import campaign
 from tests.frameworks.programs import note
-from tests.frameworks.worlds import Job, trained
+from tests.frameworks.worlds import ANY_SAMPLES, Job, trained
 
 pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
 
@@ -115,11 +115,11 @@ def test_an_edited_checkpoint_that_the_program_names_loads_as_with_the_trainer_a
     assert len(second.of("samples")) == 2
 
 
-def test_a_dataset_that_has_grown_resumes_with_a_warning(job):
+def test_a_dataset_that_has_grown_resumes_only_if_that_is_accepted(job):
     growing = job(train)
     growing.run(data=ROWS[:12], notice=2)
-    resumed = growing.run()
-    assert "WARNING: an epoch had 3 steps, and now has 6" in resumed.output
+    assert "an epoch had 3 steps, and now has 6" in growing.run(fails=True).output
+    resumed = growing.run(variables=ANY_SAMPLES)
     assert len(resumed.of("samples")) == 2
 
 

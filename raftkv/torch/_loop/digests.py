@@ -178,7 +178,10 @@ def verify(saved: Digests | None, values: Any, *, by_rank: bool = False, alone: 
         kinds, live_kinds = ({*map(kind_of, each.distinct(name))} for each in (saved, live))
         if OBJECT not in kinds and _is_restored(name, saved, live, by_rank=by_rank):
             continue
-        if OBJECT in kinds or is_exempt(name) or live_kinds - kinds - {COUNT, VALUE}:
+        is_pickle = name.endswith("_extra_state") and all(
+            each.startswith("uint8") for each in kinds
+        )  # as of Transformer Engine
+        if OBJECT in kinds or is_pickle or is_exempt(name) or live_kinds - kinds - {COUNT, VALUE}:
             unverified.append(name)
         else:
             changed.append(name)
