@@ -284,7 +284,8 @@ def _take_first_intact(choice: Choice, candidates: list[Manifest], lost: list[st
         raise ConfigError(
             f"job {training.job} has no intact checkpoint ({'; '.join([*described.values()][:3])})."
             " All nodes need the same file system."
-            " Restore the files, or start from nothing with another job name and another folder"
+            " Restore the files, or start from nothing with another job name and another folder."
+            f" If a run without raftkv has replaced them, set {RESUME_FROM}={LATEST}"
             + "".join(f". {message}" for message in choice.messages)
         )
     choice.awaited = described[may_arrive[0]] if may_arrive else ""

@@ -1,6 +1,7 @@
 """With callbacks and schedulers that act between the steps, a disturbed training ends with the weights of an undisturbed one."""
 
 import copy
+import os
 from functools import partial
 
 import lightning.pytorch as pl
@@ -14,7 +15,7 @@ import raftkv.torch.lightning
 import raftkv.torch.transformers
 from tests.frameworks import programs, tiny
 from tests.frameworks.faults import Fault
-from tests.frameworks.worlds import Nodes
+from tests.frameworks.worlds import Job, Nodes
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -173,3 +174,11 @@ def test_training_continues_exactly(endpoints, tmp_path, *, program, habit, faul
     assert last.weights == calm.weights != [], last.output
     assert f"resuming after step {resumed} " in last.output
     assert "has run again" not in last.output
+
+
+def test_stochastic_weight_averaging_resumes_after_it_has_begun(endpoints, tmp_path):
+    calm, job = (Job(endpoints, tmp_path / name, with_lightning, habit="SWA") for name in ("calm", "crashed"))
+    job.run(before_optimizer=lambda step: step == 8 and os._exit(1), fails=True)
+    resumed = job.run()
+    assert "resuming after step 6 " in resumed.output
+    assert resumed.weights == calm.run().weights != []

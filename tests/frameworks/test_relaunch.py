@@ -189,6 +189,28 @@ def test_another_job_of_lightning_gets_a_new_version_of_the_logger(endpoints, tm
     assert first_step(Job(endpoints, tmp_path, "lightning").run(crash=2, variables=launch())) == 1
 
 
+def test_consent_continues_the_jobs_own_version_of_the_logger_and_a_new_job_the_latest(endpoints, tmp_path):
+    first, second, third = (Job(endpoints, tmp_path, "lightning") for _ in range(3))
+    first.run(crash=5)
+    second.run(crash=9, variables=launch())
+    assert first_step(third.run(crash=9, variables=launch() | LATEST)) == 9
+    assert first_step(first.run(crash=5, variables=launch() | LATEST)) == 5
+
+
+def test_a_mistyped_checkpoint_fails_as_in_the_framework(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, framework, name="transformers")
+    job.run(crash=5)
+    before = files(job)
+    assert "checkpoint-40" in job.run(named="saved/checkpoint-40", fails=True, variables=launch()).output
+    assert files(job) == before
+
+
+def test_only_the_first_training_in_a_folder_continues_a_run_without_raftkv(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, framework, name="transformers", epochs=3, keep=None, folders=("saved", "saved"))
+    job.run(is_plain=True, crash=5)
+    assert len(job.run(variables=launch() | LATEST).of("rate")) == 2 + 6
+
+
 @pytest.mark.parametrize("name", TRAINERS)
 def test_a_newly_named_checkpoint_wins_once(endpoints, tmp_path, name):
     job = Job(endpoints, tmp_path, framework, name=name, keep=5)

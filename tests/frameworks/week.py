@@ -209,7 +209,7 @@ class Week:
         self.story[-1] += f": {trained}, {outcome}{cause}, leaves {names(saved)}"
         self.story += [f"    {line}" for line in world.output.splitlines() if line.startswith("raftkv: ") or "Error: " in line]
         if outcome == "failed":
-            has_lost_its_folder = self.project.name != "project" and not saved and "has no intact checkpoint" in world.output
+            has_lost_its_folder = command.folder != "out/0" and not saved and "has no intact checkpoint" in world.output
             assert not must_start or has_lost_its_folder, "this launch must not fail"
             changed = {name for name, _ in files_in(earlier).items() ^ files_in(self.project).items()}
             assert not changed, f"the failed launch has changed {sorted(changed)}"

@@ -173,6 +173,8 @@ class TrainerState:
         else:
             live = self._live()
             names = self._expected.entries.keys() - self._loaded - self._left_out(live["model"])
+            if not trainer.lr_scheduler_configs:  # StochasticWeightAveraging restores its own when the epoch starts
+                names = {name for name in names if not name.startswith("schedulers.")}
             verify(self._expected.only(names), live)
         return generators.continued(self._drawn, trainer.global_step)
 

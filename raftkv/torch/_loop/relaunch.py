@@ -36,6 +36,7 @@ from raftkv.torch._loop.named_checkpoint import (
 )
 from raftkv.torch._loop.program import absolute, in_job, this_program
 from raftkv.torch._loop.records import choose_checkpoint, choose_latest
+from raftkv.training import storage
 from raftkv.training.fence import is_in_first_save
 from raftkv.training.manifest import Launch, Manifest, Origin
 from raftkv.training.resume import (
@@ -108,6 +109,9 @@ class Relaunch:
         return choice
 
     def _in_folder(self) -> list[Manifest]:
+        """A job with checkpoints is overtaken only where it saves: other versions of a logger may be other experiments."""
+        if self._last is not None:
+            return self._where_it_saves()
         return [each for each in self._nearby if each.is_in(self._training.folder)]
 
     def _where_it_saves(self) -> list[Manifest]:
@@ -118,7 +122,12 @@ class Relaunch:
 
     @cached_property
     def _plain(self) -> list[Manifest]:
-        return plain_checkpoints(self._request.save_folders, self._request.patterns)
+        """They do not name their training, so only the program's first one in this folder has them."""
+        return plain_checkpoints(self._request.save_folders, self._request.patterns) if self._is_first_in_folder else []
+
+    @property
+    def _is_first_in_folder(self) -> bool:
+        return this_program().trainings[self._training.folder] <= 1
 
     def _nameable(self) -> list[Manifest]:
         """Those of which a program may name the last. Up to 0.9, manifests do not order jobs, so the named one decides."""
@@ -141,7 +150,7 @@ class Relaunch:
             if not self._is_where_it_saves(named) or (self._is_recorded_name() and not is_resumable(named)):
                 return False
             highest = max((each.step for each in found + self._plain), default=None)
-            is_beyond = highest is not None and (step_of(named) or 0) > highest
+            is_beyond = highest is not None and storage.exists(named) and (step_of(named) or 0) > highest
             return self._request.named.means_last or is_beyond
         if saved.training != training.name:
             return False
@@ -227,7 +236,7 @@ class Relaunch:
     def _check_others(self) -> None:
         """The saves of this job would overwrite or rotate the checkpoints of another, or of a run without raftkv."""
         training = self._training
-        if this_program().trainings[training.folder] > 1:
+        if not self._is_first_in_folder:
             return
         found = self._where_it_saves()
         others = [each for each in found if each.job != training.job and (not each.unfinished or each.has_last_file())]
