@@ -1,4 +1,4 @@
-"""A training through a restore of the cluster: it goes on, or stops with a remedy that keeps all of its progress."""
+"""A training through a restore of the cluster goes on, and keeps all of its progress."""
 
 from pathlib import Path
 
@@ -36,7 +36,7 @@ def test_a_restore_restarts_the_workers_and_counts_as_no_failure(cluster, tmp_pa
         assert (status.phase, status.round, status.restarts) == (pb.FORMED, 2, 0)
 
 
-def test_checkpoints_that_the_backup_lacks_stay_until_its_record_is_removed(cluster, tmp_path):
+def test_a_training_resumes_from_a_checkpoint_that_the_backup_lacks(cluster, tmp_path):
     first = launch("a", cluster, tmp_path, step_s=0.1)
     with agents(first), BlockingClient(cluster.endpoints, timeout=30) as client:
         job = client.rendezvous("job")
@@ -45,10 +45,5 @@ def test_checkpoints_that_the_backup_lacks_stay_until_its_record_is_removed(clus
         later = job.latest().step + 30  # the loop has then deleted all checkpoints of the backup
         wait_until(lambda: job.latest().step >= later, first)
         restore(cluster, tmp_path / "backup")
-        assert first.wait() == 1
-        assert first.said("raftkv job remove job")
-    raftkv(cluster.nodes, "job", "remove", "job")
-    second = launch("b", cluster, tmp_path, step_s=0.1)
-    with agents(second):
-        wait_until(lambda: second.said("resuming after step"), second)
-        assert int(second.said(r"resuming after step (\d+)")[0]) >= later
+        wait_until(lambda: first.said("resuming after step"), first)
+        assert int(first.said(r"resuming after step (\d+)")[0]) >= later

@@ -178,10 +178,7 @@ def verify(saved: Digests | None, values: Any, *, by_rank: bool = False, alone: 
         kinds, live_kinds = ({*map(kind_of, each.distinct(name))} for each in (saved, live))
         if OBJECT not in kinds and _is_restored(name, saved, live, by_rank=by_rank):
             continue
-        is_pickle = name.endswith("_extra_state") and all(
-            each.startswith("uint8") for each in kinds
-        )  # as of Transformer Engine
-        if OBJECT in kinds or is_pickle or is_exempt(name) or live_kinds - kinds - {COUNT, VALUE}:
+        if OBJECT in kinds or _may_differ(name, kinds) or is_exempt(name) or live_kinds - kinds - {COUNT, VALUE}:
             unverified.append(name)
         else:
             changed.append(name)
@@ -194,6 +191,11 @@ def verify(saved: Digests | None, values: Any, *, by_rank: bool = False, alone: 
         )
     if unverified:
         log(f"not verified, because of another dtype or sharding, an unknown class, or {UNVERIFIED}: {listed(unverified)}")
+
+
+def _may_differ(name: str, kinds: set[str]) -> bool:
+    """Transformer Engine pickles its extra state. torch's nested schedulers share the tensors of `_last_lr`, which is only a report."""
+    return "._last_lr." in name or (name.endswith("_extra_state") and all(each.startswith("uint8") for each in kinds))
 
 
 def _is_restored(name: str, saved: Digests, live: Digests, *, by_rank: bool) -> bool:
