@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.frameworks.test_relaunch import SCRIPT
 from tests.torch.adoption import Nodes
 
 COMMON = """
@@ -54,3 +55,13 @@ def test_named_job_continues_after_a_launch_without_adoption_and_then_from_its_o
             node = nodes.start("--standalone", 0, adopt, program="train.py", STEPS=steps)
             assert node.process.wait(400) == 0
             assert "".join(node.said(r"trained (\d)\.")) == trained
+
+
+@pytest.mark.timeout(600)
+def test_another_launch_of_a_named_job_is_no_retry(tmp_path):
+    (tmp_path / "train.py").write_text(SCRIPT)
+    with Nodes(tmp_path) as nodes:
+        for lr, text in (("9", "AssertionError: diverged"), ("0.1", "lr 0.1 instead of 9")):
+            node = nodes.start("--standalone", 0, "job=a", program="train.py", LR=lr)
+            assert node.process.wait(250) == 1
+            assert node.said(text)

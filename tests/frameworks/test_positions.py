@@ -247,10 +247,15 @@ def test_a_loader_without_an_iterator_shrinks_only_if_that_is_accepted(endpoints
     assert "resuming after step 3" in job.run(1, variables=ANY_SAMPLES).output
 
 
+def at_any_size(habit):
+    os.environ.update(ANY_SAMPLES)
+    without_iterator(habit)
+
+
 @pytest.mark.exhaustive
 @pytest.mark.parametrize(("habit", "result"), [("interleaved", "same"), ("halves", "different")])
 def test_a_rehearsal_shows_whether_such_a_loader_may_shrink(rehearse, habit, result):
-    verdict = rehearse(partial(without_iterator, habit), "shrink")["shrink"]
+    verdict = rehearse(partial(at_any_size, habit), "shrink")["shrink"]
     assert verdict.result == result
     assert ("a fixed --nnodes" in verdict.remedy) == (habit == "halves")
 

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftkv.client import BlockingClient
+from raftkv.client.jobs.worker import UNVERIFIED
 from raftkv.preloaded import ADDRESS
 from raftkv.testing import Cluster
 
@@ -49,7 +50,7 @@ def running_testbed(preload: Sequence[str]) -> Iterator[Testbed]:
         (folder / "tmp").mkdir()
         environment = {
             "OMP_NUM_THREADS": "1",
-            **{name: value for name, value in os.environ.items() if not name.startswith(OF_REAL_JOBS)},
+            **{name: value for name, value in os.environ.items() if name == UNVERIFIED or not name.startswith(OF_REAL_JOBS)},
             FOLDER: str(folder),
             ADDRESS: str(folder / "socket"),
             "RAFTKV_ENDPOINTS": ",".join(cluster.endpoints),

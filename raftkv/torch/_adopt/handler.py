@@ -36,8 +36,9 @@ from raftkv._stops.shared_writes import SharedWrites
 from raftkv._torch_version import ADOPT
 from raftkv.client import Client, Round
 from raftkv.client.environment import Access, secret_files
+from raftkv.client.jobs.admission import SCHEDULER_JOB
 from raftkv.client.jobs.agent import NodeAgent
-from raftkv.client.jobs.attempts import process_identity
+from raftkv.client.jobs.attempts import SUBMISSION, process_identity
 from raftkv.client.jobs.participant import DEFAULT_TTL_S, Participant, channel_of
 from raftkv.client.jobs.worker import ADOPTING_AGENT, JOB_NAMING, adopted_environment
 from raftkv.client.loop_thread import run_on_loop
@@ -60,6 +61,7 @@ from raftkv.torch._adopt.writers import Writers
 from raftkv.torch._launch.agent import CLOCK, State
 from raftkv.torch._launch.exits import Exits, Outcome
 from raftkv.torch._launch.handler import RaftkvRendezvous
+from raftkv.torch._launch.identity import submission_for_workers
 from raftkv.torch._launch.launcher import calling_agent, calling_config, starts_python, without_traceback
 from raftkv.torch._launch.ranks import ExchangeStore
 from raftkv.torch._libraries import TORCH
@@ -310,7 +312,9 @@ class AdoptedRendezvous(RaftkvRendezvous):
         return super()._prepare_round(store, world, participant)
 
     def _workers_environment(self, world: Round) -> dict[str, str]:
-        return adopted_environment(super()._workers_environment(world), self._membership.access)
+        # The job's name is the default of that option, and is the same at each launch.
+        submission = {SUBMISSION: submission_for_workers(self._launch.options.text(SCHEDULER_JOB))}
+        return adopted_environment(super()._workers_environment(world) | submission, self._membership.access)
 
     def _serve_workers(self, world: Round) -> str:
         if not self._launch.is_static:

@@ -128,6 +128,8 @@ class Program:
     manifest_fence: ManifestFence
     trainings: Counter[str] = field(default_factory=Counter)
     """How many have begun, by folder."""
+    save_folders: set[str] = field(default_factory=set)
+    """As in `Request`, of all that have begun."""
     steps: int = 0
     """Of those that have ended. The cluster gets the sum, because the steps of a job must increase."""
     loads: int = 0

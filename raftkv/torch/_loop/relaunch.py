@@ -34,7 +34,7 @@ from raftkv.torch._loop.named_checkpoint import (
     resolved,
     step_of,
 )
-from raftkv.torch._loop.program import absolute, in_job, this_program
+from raftkv.torch._loop.program import absolute, in_job
 from raftkv.torch._loop.records import choose_checkpoint, choose_latest
 from raftkv.training import storage
 from raftkv.training.fence import is_in_first_save
@@ -62,6 +62,8 @@ class Request:
     """Those directly in which this launch saves. With versions of a logger, they are not the training's folder."""
     patterns: Sequence[str]
     """Match the framework's checkpoints."""
+    is_first: bool
+    """Whether no earlier training of the program has had one of `save_folders`."""
 
 
 class Relaunch:
@@ -122,12 +124,8 @@ class Relaunch:
 
     @cached_property
     def _plain(self) -> list[Manifest]:
-        """They do not name their training, so only the program's first one in this folder has them."""
-        return plain_checkpoints(self._request.save_folders, self._request.patterns) if self._is_first_in_folder else []
-
-    @property
-    def _is_first_in_folder(self) -> bool:
-        return this_program().trainings[self._training.folder] <= 1
+        """They do not name their training, so only the program's first one there has them."""
+        return plain_checkpoints(self._request.save_folders, self._request.patterns) if self._request.is_first else []
 
     def _nameable(self) -> list[Manifest]:
         """Those of which a program may name the last. Up to 0.9, manifests do not order jobs, so the named one decides."""
@@ -236,7 +234,7 @@ class Relaunch:
     def _check_others(self) -> None:
         """The saves of this job would overwrite or rotate the checkpoints of another, or of a run without raftkv."""
         training = self._training
-        if not self._is_first_in_folder:
+        if not self._request.is_first:
             return
         found = self._where_it_saves()
         others = [each for each in found if each.job != training.job and (not each.unfinished or each.has_last_file())]

@@ -162,7 +162,9 @@ class TrainingRun:
             )
             begun[folder] += 1
             self._lift_limit()
-            request = Request(named, self._resume_from, [folder] if save_folders is None else others, patterns)
+            used, saved_in = self._program.save_folders, [folder] if save_folders is None else others
+            request = Request(named, self._resume_from, saved_in, patterns, is_first=used.isdisjoint(saved_in))
+            used.update(saved_in)
             choice, self.saves.shares_folder = self._choose(request, is_of_other_trial)
         self.saves.take(choice)
         self.plain, self._unbegun, self._compared = choice.plain, choice, choice.compared
