@@ -245,7 +245,12 @@ class Week:
         else:
             of_job = [each for each in checkpoints_in(project, "out") if self.writer(each).job == command.job]
             sources = [None, *of_job[-1:] * command.consent]
-        return [self.oracle(command, project, each) for each in sources]
+        if command.resume.endswith("/last.ckpt"):  # by its path too, it means the latest usable one
+            sources = [*sources, *saved[-1:]]
+        # Only raftkv repeats an interrupted evaluation, which may find the best model.
+        same = [each for each in sources if replace(self.writer(each), resume=command.resume) == command]
+        inherited = [weights for each in same if each in self.promised for weights in self.promised[each]]
+        return [*(self.oracle(command, project, each) for each in sources), *inherited]
 
     def oracle(self, command, project, source):
         key = command.lr, command.epochs, command.seed, source
