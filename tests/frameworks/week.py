@@ -8,6 +8,7 @@
 """
 
 import json
+import re
 import shutil
 from dataclasses import asdict, replace
 from itertools import count
@@ -258,6 +259,8 @@ class Week:
             remove(folder := self.root / "oracle")
             if source:
                 copy(project, folder)
+                for state in folder.rglob("trainer_state.json"):  # without raftkv, the best checkpoint's path is relative
+                    state.write_text(re.sub(f'"{re.escape(str(self.root))}/[^/]+/', '"', state.read_text()))
             launch = Launch(self.cluster, folder, self.settings, replace(command, resume=source.path if source else ""))
             world = launch.run_alone({}, is_oracle=True)
             assert world.weights, f"the oracle has failed: {world.output}"
