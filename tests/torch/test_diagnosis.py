@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv.client import BlockingClient
+from raftkv.client.jobs.observers import Observers, Raised
 from raftkv.torch._launch import failures
-from raftkv.torch._launch.observers import Observers, Raised
 from tests.campaigns import campaign
 from tests.harness.namespaces import needs_namespaces
 from tests.torch.agents import wait_until

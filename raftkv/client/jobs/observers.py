@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from raftkv.client.jobs.relay_frames import user_of
+from raftkv.client.jobs.samples import Samples
+from raftkv.client.jobs.tracks import Track
 from raftkv.clock import SystemClock
 from raftkv.observer import sitecustomize as observer
-from raftkv.torch._launch.samples import Samples
-from raftkv.torch._launch.tracks import Track
 
 MAX_PACKET_BYTES = 1 << 17
 CLOCK = SystemClock()
