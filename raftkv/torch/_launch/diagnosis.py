@@ -55,7 +55,7 @@ class Diagnosis:
         self._concluded = False
 
     def observe_workers(self) -> None:
-        """Call it once, before the first ones start."""
+        """Call it before the first ones start. Idempotent."""
         if self._enabled:
             self.workers.open()
 

@@ -99,7 +99,7 @@ class WorkerDiagnosis:
 
     def open(self) -> None:
         """Without this, only exit codes and the files of @record are known."""
-        if sys.platform == "linux":
+        if sys.platform == "linux" and self.observers is None:
             with suppress(OSError):
                 self.observers = Observers()
 
