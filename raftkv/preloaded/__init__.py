@@ -41,6 +41,15 @@ def process_status(pid: object) -> str:
         return ""
 
 
+def parent_in(status: str) -> int:
+    """0 for an empty status."""
+    return int(_field(status, "PPid"))
+
+
 def is_pending(number: int, status: str) -> bool:
     """Whether a process that blocks this signal has received it."""
-    return bool(int(status.partition("\nShdPnd:")[2].partition("\n")[0] or "0", 16) >> number - 1 & 1)
+    return bool(int(_field(status, "ShdPnd"), 16) >> number - 1 & 1)
+
+
+def _field(status: str, name: str) -> str:
+    return status.partition(f"\n{name}:")[2].partition("\n")[0] or "0"

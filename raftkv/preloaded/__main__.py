@@ -20,7 +20,7 @@ import socket
 import struct
 import time
 
-from raftkv.preloaded import ADDRESS, BROADCAST_S, is_pending, passed_signals, process_status
+from raftkv.preloaded import ADDRESS, BROADCAST_S, is_pending, parent_in, passed_signals, process_status
 
 FORWARDED = passed_signals()
 
@@ -64,8 +64,7 @@ def _watch(server: socket.socket, worker: int) -> int:
     def forward_once(number: int, _frame: object) -> None:
         """A signal that has also reached the server has reached the worker itself."""
         time.sleep(BROADCAST_S)
-        (pid,) = struct.unpack("i", server.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 4))
-        if not is_pending(number, process_status(pid)):
+        if not is_pending(number, process_status(parent_in(process_status(worker)))):
             forward(number, None)
 
     for number in FORWARDED:

@@ -14,7 +14,7 @@ from torch.distributed.elastic.multiprocessing import api as processes
 from torch.distributed.elastic.multiprocessing.api import _terminate_process_handler
 
 from raftkv.client.jobs.signals import NOTICE_SIGNALS, parse_signals
-from raftkv.preloaded import BROADCAST_S, is_pending, process_status
+from raftkv.preloaded import BROADCAST_S, is_pending, parent_in, process_status
 from raftkv.torch._launch.rdzv_conf import label
 
 SIGNALS_TO_HANDLE = "TORCHELASTIC_SIGNALS_TO_HANDLE"
@@ -99,7 +99,7 @@ def has_reached_all(received: signal.Signals) -> bool:
     """Whether a scheduler has sent it to every process. The agent's helper processes block signals, so it is pending in them."""
     time.sleep(BROADCAST_S)
     statuses = (process_status(each.name) for each in Path("/proc").glob("[0-9]*"))
-    return any(f"\nPPid:\t{os.getpid()}\n" in each and is_pending(received, each) for each in statuses)
+    return any(parent_in(each) == os.getpid() and is_pending(received, each) for each in statuses)
 
 
 def _ignore(_number: int, _frame: FrameType | None) -> None:
