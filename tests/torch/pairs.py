@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import shlex
 import signal
 import subprocess
 import sys
@@ -18,11 +19,13 @@ from unittest.mock import patch
 import psutil
 
 from raftkv.preloaded.server import PreloadedServer, worker_behind
+from raftkv_chaos.rigs.torchrun import PRELOADED
 from tests.torch.adoption import C10D, STATIC, Nodes
 from tests.torch.agents import CLOCK, descendants
-from tests.torch.launches import AT_IMPORT, FORKED, PROXY
+from tests.torch.launches import AT_IMPORT
 
-WORKER = Path(__file__).parent / "programs" / "saves_through_fault.py"
+FORKED = (*PRELOADED, str(Path(__file__).parent / "programs" / "in_own_session.py"))
+AGENT, WORKER = (*FORKED, "torch.distributed.run"), shlex.join([*FORKED, "saves_through_fault", "plan.json"])
 MODULES = ["torch", "raftkv.client.blocking", "raftkv.client.jobs.participant", "structlog"]
 """Without torch's rendezvous, which reads RAFTKV_ADOPT when it is imported."""
 WORKER_FAULTS = ("worker fails", "worker killed")
@@ -169,7 +172,7 @@ class Side(Nodes):
         form += f" --nnodes {scenario.nodes} --nproc-per-node {scenario.workers}"
         form += " --max-restarts 2" * (scenario.restarts == "flag")
         variables["TMPDIR"] = os.environ["TMPDIR"]  # that of the preloaded process
-        self.agents.append(self.start(form, node, program=f"{PROXY}{WORKER} plan.json", launcher=FORKED, **variables))
+        self.agents.append(self.start(form, node, program=WORKER, launcher=AGENT, **variables))
 
     def _kill_orphans(self):
         for process in psutil.process_iter(["cwd"]):
@@ -326,5 +329,5 @@ def check_seeds(seeds, process_group, folders, endpoints, subtests):
 def forked_agents_and_workers(temporary):
     """torch looks up the name of each address, so a slow name server would delay the launches."""
     with patch.dict(os.environ, AT_IMPORT, RES_OPTIONS="attempts:0", TMPDIR=str(temporary)), closing(PreloadedServer(MODULES)):
-        subprocess.run([sys.executable, *PROXY.split(), os.devnull], check=True)  # waits for the imports
+        subprocess.run([sys.executable, *PRELOADED, os.devnull], check=True)  # waits for the imports
         yield

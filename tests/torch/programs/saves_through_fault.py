@@ -16,7 +16,6 @@ import torch
 import torch.distributed as dist
 
 PLAN = SimpleNamespace(**json.loads(Path(sys.argv[1]).read_text()))
-RANK = int(os.environ["RANK"])
 DEVICE = "cuda" if PLAN.process_group == "nccl" else "cpu"
 FAULT = Path("fault")
 CHUNK, CHUNK_S = bytes(32 * 1024), 0.25
@@ -24,10 +23,11 @@ CHUNKS = int(PLAN.save_s / CHUNK_S)
 PAUSE_S = 5
 EVALUATION_S = 8
 """Ends before c10d notices a lost agent, which takes 10 to 15 seconds."""
+rank = int(os.environ["RANK"])
 
 
 def note(event, **details):
-    line = {"event": event, "agent": os.environ["LAUNCHER"], "rank": RANK, "pid": os.getpid(), **details}
+    line = {"event": event, "agent": os.environ["LAUNCHER"], "rank": rank, "pid": os.getpid(), **details}
     with Path("notes.jsonl").open("a") as notes:
         notes.write(json.dumps(line) + "\n")
 
@@ -53,14 +53,14 @@ def collect_shards():
     """Under NCCL a long wait for a living rank looks like one for a lost rank, so only gloo has slow senders."""
     shard = torch.ones(8, device=DEVICE)
     wait_for_fault()
-    if RANK != PLAN.saver and DEVICE == "cpu":
+    if rank != PLAN.saver and DEVICE == "cpu":
         time.sleep(PAUSE_S)
     for _ in range(CHUNKS // 4):
         if PLAN.save == "gather":
-            shards = [torch.empty_like(shard) for _ in PLAN.survivors] if RANK == PLAN.saver else None
+            shards = [torch.empty_like(shard) for _ in PLAN.survivors] if rank == PLAN.saver else None
             dist.gather(shard, shards, PLAN.saver, survivors)
-        elif RANK == PLAN.saver:
-            for sender in set(PLAN.survivors) - {RANK}:
+        elif rank == PLAN.saver:
+            for sender in set(PLAN.survivors) - {rank}:
                 dist.recv(shard, sender)
         else:
             dist.send(shard, PLAN.saver)
@@ -113,22 +113,22 @@ def run_saver():
 
 
 def run_other_rank():
-    if PLAN.fault == "worker fails" and RANK == PLAN.victim:
+    if PLAN.fault == "worker fails" and rank == PLAN.victim:
         wait_for_fault()
         raise RuntimeError("this worker fails")
-    if PLAN.save in {"gather", "recv"} and RANK in PLAN.survivors:
+    if PLAN.save in {"gather", "recv"} and rank in PLAN.survivors:
         collect_shards()
     if PLAN.others == "evaluate":
         evaluate()
-    elif PLAN.others == "exit" and RANK // PLAN.workers == PLAN.victim // PLAN.workers:
+    elif PLAN.others == "exit" and rank // PLAN.workers == PLAN.victim // PLAN.workers:
         evaluate()  # the fault needs a running worker
 
 
 def meet():
     if PLAN.others == "recv":
         token = torch.ones(1, device=DEVICE)
-        if RANK == PLAN.saver:
-            for receiver in set(range(dist.get_world_size())) - {RANK}:
+        if rank == PLAN.saver:
+            for receiver in set(range(dist.get_world_size())) - {rank}:
                 dist.send(token, receiver)
         else:
             dist.recv(token, PLAN.saver)
@@ -155,7 +155,7 @@ if is_first_round:
     survivors = dist.new_group(PLAN.survivors) if PLAN.save == "gather" else None
     dist.barrier()
     note("ready")
-    if RANK == PLAN.saver:
+    if rank == PLAN.saver:
         run_saver()
     else:
         run_other_rank()
