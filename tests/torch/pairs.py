@@ -80,7 +80,7 @@ class Scenario(NamedTuple):
         return [rank for rank in ranks if self.fault == "agent killed" or rank // self.workers != self.victim_node]
 
 
-PAUSE_BETWEEN_FILES = Scenario(save="pauses")
+PAUSE_BETWEEN_FILES = Scenario(save="pauses", save_s=20)
 LONG_FINAL_SAVE = Scenario(backend="raftkv", restarts="none", save_s=40, others="exit")
 PWRITE = Scenario(save="pwrite", save_s=45)
 PWRITE_IN_THREAD = PWRITE._replace(saves_in="thread")
