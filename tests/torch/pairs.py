@@ -35,6 +35,8 @@ JOIN_TIMEOUT_S = 30
 """Only where the job cannot go on, because a launch on a busy machine can take as long."""
 TORCH_REACTS_S = 15
 """After the save. An agent of torch that takes longer waits for one of its long timeouts."""
+SIGNAL_DELAY_S = 30
+"""The longest that torch takes for its signal on a busy machine. It usually takes two seconds."""
 PAIRS_AT_A_TIME = 5
 LAUNCHING = threading.Semaphore(4)
 """Starting takes most of the CPU time, and too many launches at once would reach the join timeout."""
@@ -72,6 +74,12 @@ class Scenario(NamedTuple):
         """For good. An adopted job also ends with its master."""
         can_rejoin = self.replaced and self.restarts != "none" and (self.backend == "raftkv" or self.victim_node != 0)
         return self.fault in AGENT_FAULTS and not can_rejoin
+
+    @property
+    def torch_signals(self):
+        """Whether c10d stops the saver within seconds: a node rejoins, or the store ends."""
+        rejoins = self.restarts == "flag" and self.fault in WORKER_FAULTS
+        return self.backend != "static" and (rejoins or self.victim_node == 0)
 
     @property
     def survivors(self):
@@ -158,8 +166,13 @@ class Side(Nodes):
         folder.mkdir()
         super().__init__(folder)
         self.scenario, self.agents = scenario, []
-        (folder / "plan.json").write_text(json.dumps(scenario._asdict() | {"survivors": scenario.survivors}))
+        (folder / "plan.json").write_text(json.dumps(self.plan()))
         self.touch("notes.jsonl")
+
+    def plan(self):
+        """Without a signal, the evaluation ends before c10d notices a lost agent, which takes 10 to 15 seconds."""
+        evaluation_s = 8 + SIGNAL_DELAY_S * self.scenario.torch_signals
+        return self.scenario._asdict() | {"survivors": self.scenario.survivors, "evaluation_s": evaluation_s}
 
     def launch_of(self, node):
         """The flags of its rendezvous, and its variables."""
@@ -290,10 +303,18 @@ class Pair(NamedTuple):
         return [text for text, is_violated in checks.items() if is_violated]
 
 
+def with_margin(scenario):
+    """A longer save where torch may stop it, because otherwise it could end before a signal that is late."""
+    if scenario.saves_in == "handler":
+        return scenario
+    third_rank_may_fail = scenario.nodes * scenario.workers > 2
+    return scenario._replace(save_s=scenario.save_s + (SIGNAL_DELAY_S if scenario.torch_signals else 6 * third_rank_may_fail))
+
+
 def run_pair(scenario, folder, endpoints):
     """The folder's name is the job's, and it gets the agents' logs."""
     with RaftkvSide(scenario, folder / "raftkv", endpoints) as ours:
-        with ThreadPoolExecutor(1) as pool, Side(scenario, folder / "torch") as torchs:
+        with ThreadPoolExecutor(1) as pool, Side(with_margin(scenario), folder / "torch") as torchs:
             running = pool.submit(ours.run_until_save_is_decided)
             torchs.run_until_save_is_decided()
             reached_within(TORCH_REACTS_S, lambda: torchs.has_moved_on() or ours.has_ended())

@@ -21,8 +21,6 @@ FAULT = Path("fault")
 CHUNK, CHUNK_S = bytes(32 * 1024), 0.25
 CHUNKS = int(PLAN.save_s / CHUNK_S)
 PAUSE_S = 5
-EVALUATION_S = 8
-"""Ends before c10d notices a lost agent, which takes 10 to 15 seconds."""
 rank = int(os.environ["RANK"])
 
 
@@ -93,9 +91,9 @@ def save_and_exit(*_):
     sys.exit(1)
 
 
-def evaluate():
+def evaluate(seconds=8):
     wait_for_fault()
-    time.sleep(EVALUATION_S)
+    time.sleep(seconds)
 
 
 def run_saver():
@@ -108,7 +106,7 @@ def run_saver():
         case "handler":
             signal.signal(signal.SIGTERM, save_and_exit)
             note("evaluates")
-            evaluate()
+            evaluate(PLAN.evaluation_s)
             note("unsignalled")
 
 
