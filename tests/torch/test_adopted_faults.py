@@ -149,7 +149,7 @@ def test_final_save_outlasts_the_failure_of_another_node(unchanged, failing):
     assert both[failing].wait() == 1
     assert not both[1 - failing].ended_within(5)
     if failing:
-        next_launch = unchanged.start(STATIC, 1)
+        next_launch = unchanged.start(f"{STATIC} --rdzv_conf timeout=3", 1)
         assert (outcome([next_launch]), next_launch.said("adopted this")) == ("exit 1", [])
     unchanged.touch("end")
     assert outcome([both[1 - failing]]) == f"{1 - failing}/2 saved exit 1"

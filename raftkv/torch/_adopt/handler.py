@@ -27,7 +27,6 @@ from torch.distributed.elastic.rendezvous import (
     RendezvousError,
     RendezvousInfo,
     RendezvousParameters,
-    RendezvousStateError,
     RendezvousStoreInfo,
 )
 
@@ -53,7 +52,8 @@ from raftkv.round_end.record import FAILURES
 from raftkv.torch._adopt.exit_barrier import outcome_or_barrier
 from raftkv.torch._adopt.handshake import POLL_S, Adoption, Declined, Handshake, serve_store
 from raftkv.torch._adopt.launch import Launch
-from raftkv.torch._adopt.master import REACH_S, master_ended
+from raftkv.torch._adopt.master import REACH_S, master_ended, print_rounds
+from raftkv.torch._adopt.node_ranks import RankGate
 from raftkv.torch._adopt.reaper_addresses import AGENTS, ReaperAddresses
 from raftkv.torch._adopt.stops import BEFORE_END_S, BEFORE_RESTART_S, stop_workers, wait_for_files
 from raftkv.torch._adopt.write_limit import MASTER, WriteLimit
@@ -128,6 +128,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         super().__init__(launch.on_raftkv(adoption.job, adoption.access.endpoints, adoption.slot), adoption.access)
         self._exits = Exits(self._options, launch.requeue_code)
         self._diagnosis.has_master_addr = True
+        self._diagnosis.keeps_history = False
         self._membership.preloading.kills_orphans = False
         self._handshake = handshake
         self._cluster = adoption.cluster
@@ -143,6 +144,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         self._resources = resources.pop_all()
         self._resources.callback(_restore_variables, dict(os.environ))
         if handshake.is_master:
+            self._resources.callback(lambda: run_on_loop(print_rounds(adoption.access, adoption.job)))
             self._resources.callback(lambda: run_on_loop(self._wait_for_other_agents()))
         os.environ.pop(ADOPT, None)
         # A wrapper may start a profiler on only some ranks, which would then disagree on whether they are workers.
@@ -295,8 +297,6 @@ class AdoptedRendezvous(RaftkvRendezvous):
 
     def _prepare_round(self, store: Store, world: Round, participant: Participant) -> bool:
         """All earlier workers have ended by now, so none can write to the new store."""
-        if self._launch.is_static and world.rank != self._launch.node_rank:
-            raise without_traceback(RendezvousStateError("two nodes have the same --node-rank: give each its own"))
         if world.number > 1 and not self._membership.joined().run(self._writers.wait(world)):
             return False
         if world.rank == 0:
@@ -348,7 +348,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
 
     async def _wait_for_outcome(self, node: NodeAgent) -> bool:
         client = self._membership.joined().value.client
-        return await outcome_or_barrier(super()._wait_for_outcome(node), client, node.participant, self._store_address)
+        return await outcome_or_barrier(super()._wait_for_outcome(node), client, node.participant, self._handshake.address)
 
     def _finish(self, node: NodeAgent) -> bool:
         if not self.is_closed():
@@ -382,6 +382,8 @@ class AdoptedRendezvous(RaftkvRendezvous):
         channel = channel_of(participant)
         channel.leave_timeout_s = DEFAULT_TTL_S
         if self._watching is None and not self._handshake.is_master:
+            if self._handshake.rank is not None:
+                channel.admission = RankGate(self._handshake.rank, client, channel.join, channel.admission)
             self._watching = task = asyncio.get_running_loop().create_task(
                 self._watch_master(client, participant), name="watch of the master"
             )
