@@ -36,6 +36,7 @@ def without_localhost(folder):
 @pytest.mark.parametrize("program", ["--no-python ./train", OTHER_PROGRAM], ids=["same", "other"])
 def test_second_launch_displaces_no_node_that_saves(unchanged, adopt, program):
     work = "if [ $RANK = 1 ]; then trap '' TERM; await end; note saved; elif once; then await fail; exit 3; fi; await end"
+    adopt = adopt and "last_call_timeout=1"  # for which a round awaits the nodes of the last one
     first = unchanged.running(RESTARTING, adopt, work)
     second = unchanged.start(STATIC, 1, adopt, "await next", program=program)
     if adopt:
@@ -49,7 +50,7 @@ def test_second_launch_displaces_no_node_that_saves(unchanged, adopt, program):
     if adopt:
         assert not second.ran()
         unchanged.touch("next")
-        assert outcome([unchanged.start(STATIC, 0, program=program), second]) == SUCCESS
+        assert outcome([unchanged.start(STATIC, 0, adopt, program=program), second]) == SUCCESS
 
 
 @exhaustive
@@ -165,6 +166,7 @@ def test_retry_times_out_if_no_master_comes(unchanged, adopt, master_ends):
 @exhaustive
 @needs_namespaces
 @paired
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     "form",
     [
@@ -184,6 +186,7 @@ def test_each_node_uses_its_own_spelling_of_the_master_while_the_member_is_froze
     for member in unchanged.members():
         os.kill(member, signal.SIGSTOP)
     unchanged.touch("end")
+    assert master.ended_within(120), "its last requests to the member time out first"
     seen = "localhost" if "c10d" in form else "127.0.0.1"
     assert outcome([master, other]) == f"0/2 localhost exit 0; 1/2 {seen} exit 0"
 
@@ -217,6 +220,7 @@ def test_launch_with_a_full_temporary_directory_runs_within_seconds(unchanged, a
 
 
 @exhaustive
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize(("restarts", "shown"), [(0, [1]), (2, [1, 2, 3]), (20, range(6, 22))])
 def test_master_of_a_failed_job_prints_its_last_rounds(unchanged, restarts, shown):
     master, other = unchanged.both(STATIC, f"restarts={restarts}", "exit $((RANK * 3))")

@@ -44,7 +44,8 @@ async def _pass_barrier(client: Client, node: Participant, address: tuple[str, i
             break
     if node.status is None or node.round is None or node.status.HasField("preemption"):  # its workers may only have stopped
         return False
-    store = await asyncio.to_thread(TCPStore, *address, timeout=timedelta(seconds=PROBE_S))
+    host, port = address
+    store = await asyncio.to_thread(TCPStore, host, port, timeout=timedelta(seconds=PROBE_S))
     key = f"{FINISHED}{node.round.token}"
     finished = await asyncio.to_thread(store.add, key, 1)
     while finished < node.round.world_size:
