@@ -116,7 +116,7 @@ def test_replacement_starts_after_the_save_and_the_end_of_an_orphan(nodes, form,
     master.until_said("get no signal")
     os.kill(peer, signal.SIGKILL)
     replacement = start(1)
-    replacement.until_said("waiting for another node")
+    replacement.until_said("waiting for the workers of another node")
     until(lambda: lost.said("get no signal, because a worker is writing"), timeout_s=60)
     nodes.touch("end")
     if "--run-path" in program:

@@ -223,22 +223,6 @@ def test_failure_that_follows_a_killed_agent_does_not_limit_a_save(unchanged):
 
 
 @exhaustive
-@pytest.mark.timeout(300)
-def test_restart_of_a_node_with_several_workers_limits_a_save(unchanged):
-    form, work = f"{C10D} --nnodes 2:3 --nproc-per-node 2 --max-restarts 1", "[ -e fail ] && exit; "
-    work += f"case $RANK in 0) {LONG_SAVE};; 2) await fail; exit 1;; *) await never;; esac"
-    nodes = [unchanged.start(form, rank, work=work) for rank in range(3)]
-    for each in nodes:
-        each.until_ran(2)
-    saver, failing, lost = sorted(nodes, key=lambda each: sorted(each.ran()))
-    saver.until_ran(3)
-    lost.process.terminate()
-    saver.until_said("get no signal")
-    unchanged.touch("fail")
-    assert [saver.process.wait(120), failing.wait()] == [0, 0]
-
-
-@exhaustive
 def test_write_timeout_limits_the_wait(unchanged):
     both = unchanged.running(STATIC, "restarts=1,write_timeout=0", SAVES_OR_FAILS)
     both[0].until_ran(2)

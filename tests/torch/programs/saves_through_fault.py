@@ -48,10 +48,9 @@ def write(name, chunks, *, by_offset=False):
 
 
 def collect_shards():
-    """Under NCCL a long wait for a living rank looks like one for a lost rank, so only gloo has slow senders."""
     shard = torch.ones(8, device=DEVICE)
     wait_for_fault()
-    if rank != PLAN.saver and DEVICE == "cpu":
+    if rank != PLAN.saver:
         time.sleep(PAUSE_S)
     for _ in range(CHUNKS // 4):
         if PLAN.save == "gather":
