@@ -8,8 +8,8 @@ from raftkv.job_account import printable
 from raftkv.log_line import log_line
 
 POLL_S = 0.25
-STILL_POLLS = 12
-"""Three seconds. Polls are counted, because the clock also runs while the whole job is suspended."""
+STILL_S = 3.0
+"""It is counted in polls, because the clock also runs while the whole job is suspended."""
 OPEN_FILE_S = 30.0
 """A file that is open for writing counts for so long after its last progress."""
 EXPLAIN_POLLS = 20
@@ -30,7 +30,7 @@ class Waits:
         """`running`: the ids of the processes that have not ended."""
         self._files.poll(running.values(), CLOCK.now())
 
-    def poll(self, running: Mapping[int, int]) -> bool:
+    def poll(self, running: Mapping[int, int], still_s: float = STILL_S) -> bool:
         """Call it every POLL_S, after `poll_files`. Returns whether they only wait."""
         places = {} if self._observers is None else self._observers.waits(running, POLL_S)
         waiting = all(map(places.get, running))
@@ -41,7 +41,7 @@ class Waits:
         elif unread := sorted(running.keys() - places.keys()):
             self._obstacle = f"raftkv cannot read whether local rank {unread[0]} is saving"
         else:
-            self._obstacle = "" if self._still_polls >= STILL_POLLS else "a worker is still working, and may be saving"
+            self._obstacle = "" if self._still_polls * POLL_S >= still_s else "a worker is still working, and may be saving"
         return not self._obstacle
 
     def written(self, within_s: float) -> str:

@@ -21,7 +21,7 @@ from torch.distributed.elastic.multiprocessing.api import SignalException
 
 from raftkv._stops.keys import StopKeys, Stopping
 from raftkv._stops.open_files import CLOCK, WRITE_PAUSE_S, Running, wait_for_exit
-from raftkv._stops.waits import POLL_S, Waits
+from raftkv._stops.waits import POLL_S, STILL_S, Waits
 from raftkv.client import Client, Round
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.participant import channel_of
@@ -33,7 +33,11 @@ from raftkv.torch._launch.failures import WorkerDiagnosis
 from raftkv.torch._launch.signals import signals_deferred
 from raftkv.torch._launch.stop_events import LATER, NO_LIMIT, SOON, Limit, StopEvents
 
+BRIEFLY_STILL_S = 1.0
+"""In place of STILL_S where torch is about to signal the workers, whatever they do."""
 OTHERS_POLL_S = 1.0
+CHANGE_S = 0.02
+"""The interval at which the loop's thread notices a change of the state."""
 WITHDRAW_S = 1.0
 """If the key outlasts this time, the agent deletes it before its next round."""
 ANSWER_S = 600.0
@@ -82,11 +86,17 @@ class Stops:
             waits.poll_files(pids)
             if now >= writes_until or (now >= works_until and not waits.written(WRITE_PAUSE_S)):
                 return
-            self._state = Stopping.WAITING if waits.poll(pids) else Stopping.WORKING
-            if self._state is Stopping.WAITING and self._all_wait:
+            if waits.poll(pids, STILL_S if works_until == math.inf else BRIEFLY_STILL_S):
+                self._state = Stopping.WAITING
+            else:
+                self._state = Stopping.WORKING
+            wait_for_exit(lambda: {} if self._do_all_wait() else running(), now + POLL_S - CLOCK.now())
+            if self._do_all_wait():
                 return
             waits.explain("this node")
-            wait_for_exit(running, now + POLL_S - CLOCK.now())
+
+    def _do_all_wait(self) -> bool:
+        return self._state is Stopping.WAITING and self._all_wait
 
     def _limits(self, exit_codes: Mapping[int, int], *, has_failed: bool) -> list[Limit]:
         participant = self._node.participant
@@ -100,26 +110,24 @@ class Stops:
 
     async def _publish(self) -> None:
         participant, published = self._node.participant, None
-        lease, read_at = channel_of(participant).lease_id, CLOCK.now()
+        lease = channel_of(participant).lease_id
         while not self._is_lost:
-            state, all_wait = self._state, False
+            state, self._all_wait = self._state, False
             try:
                 if state is not published:
                     self._lease, published = lease, None
                     await self._keys.set(lease, state)
-                    published = state
-                if CLOCK.now() >= read_at + OTHERS_POLL_S or state is Stopping.WAITING:
-                    nodes, read_at = await self._keys.count(), CLOCK.now()
-                    all_wait = nodes.total() == nodes[Stopping.WAITING] > 0
-                    if not nodes[state] or channel_of(participant).lease_id != lease:
-                        published = None
-                    self._status = await self._client.rendezvous(participant.job).status()
+                nodes = await self._keys.count()
+                published = state if nodes[state] and channel_of(participant).lease_id == lease else None
+                self._all_wait = nodes.total() == nodes[Stopping.WAITING] > 0
+                self._status = await self._client.rendezvous(participant.job).status()
             except LeaseNotFoundError:
                 self._is_lost = True
             except RaftKVError:
-                await asyncio.sleep(OTHERS_POLL_S)
-            self._all_wait = all_wait
-            await asyncio.sleep(POLL_S)
+                published = None
+            due_at = CLOCK.now() + (POLL_S if state is Stopping.WAITING else OTHERS_POLL_S)
+            while state is self._state and CLOCK.now() < due_at:  # noqa: ASYNC110 (another thread sets it)
+                await asyncio.sleep(CHANGE_S)
 
     async def _withdraw(self) -> None:
         if self._lease:
