@@ -29,10 +29,20 @@ class StopKeys:
 
     async def set(self, lease: int, state: Stopping | None) -> None:
         """None deletes the key."""
-        keys = {each: f"{self._prefix}{each}/{lease:x}" for each in Stopping}
+        keys = {each: self._key(lease, each) for each in Stopping}
         await self._client.txn([], [Put(key, "", lease=lease) if each is state else Delete(key) for each, key in keys.items()])
 
-    async def count(self) -> Counter[Stopping]:
-        """The nodes in each state."""
-        result = await self._client.txn([], [Get(f"{self._prefix}{each}/", prefix=True, count_only=True) for each in Stopping])
-        return Counter({state: each.response_range.count for state, each in zip(Stopping, result.responses, strict=True)})
+    async def read(self, lease: int) -> tuple[Stopping | None, Counter[Stopping]]:
+        """The state under this lease, and the number of other nodes in each state."""
+        own = [Get(self._key(lease, each), count_only=True) for each in Stopping]
+        result = await self._client.txn(
+            [], own + [Get(f"{self._prefix}{each}/", prefix=True, count_only=True) for each in Stopping]
+        )
+        counts = [each.response_range.count for each in result.responses]
+        of_lease, of_all = (
+            Counter(dict(zip(Stopping, each, strict=True))) for each in (counts[: len(own)], counts[len(own) :])
+        )
+        return next(iter(+of_lease), None), of_all - of_lease
+
+    def _key(self, lease: int, state: Stopping) -> str:
+        return f"{self._prefix}{state}/{lease:x}"

@@ -17,6 +17,7 @@ import socket
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -163,7 +164,6 @@ class Reaping:
         self._keys = StopKeys(client, options.job)
         self._orphans = WorkerProcesses(workers)
         self._lease: HeldLease | None = None
-        self._has_key = False
 
     async def run(self) -> None:
         async with self._client:
@@ -179,8 +179,7 @@ class Reaping:
             with suppress(RaftKVError):
                 if not await self._is_own_member():
                     break
-                await self._keep_key()
-                if await self._is_awaited():
+                if await self._is_awaited(await self._keep_key()):
                     return True
             await asyncio.sleep(POLL_S)
         return False
@@ -202,19 +201,19 @@ class Reaping:
     async def _is_own_member(self) -> bool:
         return all(each.name.endswith(f"@{self._options.cluster}") for each in (await self._client.members()).members)
 
-    async def _keep_key(self) -> None:
+    async def _keep_key(self) -> Counter[Stopping]:
+        """Returns the states of the other nodes."""
         if self._lease is None or not self._lease.alive:
             self._lease = node_lease(self._client, self._options.ttl, self._options.disconnect_grace_s)
             await self._lease.open()
-            self._has_key = False
-        if not self._has_key:
+        own, others = await self._keys.read(self._lease.id)
+        if own is None:
             await self._keys.set(self._lease.id, Stopping.ORPHANED)
-            self._has_key = True
+        return others
 
-    async def _is_awaited(self) -> bool:
+    async def _is_awaited(self, others: Counter[Stopping]) -> bool:
         status = await self._client.rendezvous(self._options.job).status()
-        nodes = await self._keys.count()
-        return status.token > self._token and nodes.total() == nodes[Stopping.ORPHANED]
+        return status.token > self._token and others.keys() <= {Stopping.ORPHANED}
 
 
 def _close(stream: TextIO) -> None:

@@ -53,7 +53,7 @@ def last_line(launcher):
     ],
 )
 def test_last_line_on_every_node_names_the_first_cause(on, fault, afterwards, cause):
-    for launcher in start(on, WITH_GROUP.format(fault=fault, afterwards=afterwards), ours="shutdown_timeout=1"):
+    for launcher in start(on, WITH_GROUP.format(fault=fault, afterwards=afterwards), ours="write_timeout=1"):
         line = last_line(launcher)
         assert line.startswith("raftkv: first cause: ")
         assert "rank 1 on 127.0.0.2" in line

@@ -97,6 +97,8 @@ WORLD = SimpleNamespace(number=2, token=7, world_size=3, restarts=1)
         (2, "DIED", {"ready": 1, "awaited": 1}, NO_LIMIT),
         (0, "DIED", {"ready": 2, "awaited": 1}, LATER),
         (0, "DIED", {"token": 7, "waiting": 1}, SOON),
+        (2, "DIED", {"token": 8, "world_size": 1}, NO_LIMIT),
+        (2, "DIED", {"token": 8, "world_size": 2}, LATER),
         (0, "GROWTH", {}, SOON),
         (None, "HANG", {}, SOON),
         (2, "CLOSED", {"phase": pb.CLOSED, "outcome": pb.FAILED}, (0, 0)),

@@ -237,7 +237,7 @@ class RaftkvRendezvous(RendezvousHandler):
             max_restarts=max_restarts,
         )
         try:
-            with self._stops.extending_join_timeout():
+            with self._stops.extending_join_timeout(left_s):
                 return membership.wait_for(joining, left_s)
         except errors.InvalidArgumentError:
             self._exits.is_rejected = True

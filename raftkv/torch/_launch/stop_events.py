@@ -58,5 +58,5 @@ class StopEvents:
             return NO_LIMIT
         if self.master_has_ended or kind not in FAILURES | DEPARTURES or (kind in FAILURES and world.restarts < restarts):
             return SOON
-        is_complete = bool(status.token) or (status.ready > 0 and status.ready + status.awaited >= world.world_size)
-        return LATER if is_complete and (restarts or kind in DEPARTURES) else NO_LIMIT
+        nodes = status.world_size + 1 if status.token else status.ready and status.ready + status.awaited  # with this one
+        return LATER if nodes >= world.world_size and (restarts or kind in DEPARTURES) else NO_LIMIT

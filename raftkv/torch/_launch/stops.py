@@ -38,6 +38,8 @@ BRIEFLY_STILL_S = 1.0
 OTHERS_POLL_S = 1.0
 CHANGE_S = 0.02
 """The interval at which the loop's thread notices a change of the state."""
+READS_PER_S = 1000
+"""Of all nodes together."""
 WITHDRAW_S = 1.0
 """If the key outlasts this time, the agent deletes it before its next round."""
 ANSWER_S = 600.0
@@ -52,7 +54,7 @@ class Stops:
         self._write_timeout_s = math.inf if write_timeout_s is None else write_timeout_s
         self._keys = StopKeys(client, node.participant.job)
         self._lease = 0
-        """Of this node's key; 0: it has none."""
+        """Of this node's last key."""
         self._state = Stopping.WORKING
         self._all_wait = self._is_lost = self._others_stop = False
         self._status: pb.JobStatus | None = None
@@ -71,7 +73,7 @@ class Stops:
                 yield
         finally:
             with suppress(RaftKVError, TimeoutError):
-                run_on_loop(asyncio.wait_for(self._withdraw(), WITHDRAW_S))
+                run_on_loop(asyncio.wait_for(self._keys.set(self._lease, None), WITHDRAW_S))
 
     def wait(self, workers: WorkerDiagnosis, running: Running, *, has_failed: bool) -> None:
         """Returns when the workers have ended, or may get a signal. `has_failed`: this node has ended the round itself."""
@@ -115,33 +117,33 @@ class Stops:
             state, self._all_wait = self._state, False
             try:
                 if state is not published:
-                    self._lease, published = lease, None
+                    self._lease = lease
                     await self._keys.set(lease, state)
-                nodes = await self._keys.count()
-                published = state if nodes[state] and channel_of(participant).lease_id == lease else None
-                self._all_wait = nodes.total() == nodes[Stopping.WAITING] > 0
+                published, others = await self._keys.read(lease)
+                self._all_wait = {published, *others} == {Stopping.WAITING}
                 self._status = await self._client.rendezvous(participant.job).status()
             except LeaseNotFoundError:
                 self._is_lost = True
             except RaftKVError:
                 published = None
-            due_at = CLOCK.now() + (POLL_S if state is Stopping.WAITING else OTHERS_POLL_S)
+            due_at = CLOCK.now() + self._interval_s(POLL_S if state is Stopping.WAITING else OTHERS_POLL_S)
             while state is self._state and CLOCK.now() < due_at:  # noqa: ASYNC110 (another thread sets it)
                 await asyncio.sleep(CHANGE_S)
 
-    async def _withdraw(self) -> None:
-        if self._lease:
-            await self._keys.set(self._lease, None)
-            self._lease = 0
+    def _interval_s(self, usual_s: float) -> float:
+        world = self._node.participant.round
+        return max(usual_s, 0 if world is None else world.world_size / READS_PER_S)
 
     # --- those of other nodes
 
-    def extending_join_timeout(self) -> AbstractContextManager[None]:
+    def extending_join_timeout(self, timeout_s: float) -> AbstractContextManager[None]:
         """While other agents still stop their workers. A killed one does not return."""
 
         async def extend() -> None:
+            interval_s = self._interval_s(OTHERS_POLL_S)
             while True:
-                await asyncio.sleep(OTHERS_POLL_S)
+                await asyncio.sleep(interval_s)
+                interval_s = max(interval_s, min(2 * interval_s, timeout_s / 4))  # a spare may wait for weeks
                 if await self._others_are(Stopping.WORKING, Stopping.WAITING):
                     self._node._restart_join_timeout()  # noqa: SLF001 (as above)
 
@@ -150,7 +152,7 @@ class Stops:
     async def wait_for_others(self, world: Round) -> bool:
         """An elastic world, or one with a replacement, can form while earlier workers run. Returns False if it ends meanwhile."""
         while await self._others_are(*Stopping):
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(self._interval_s(POLL_S))
             if (status := self._node.participant.status) is None or status.token != world.token:
                 return False
         return True
@@ -159,9 +161,10 @@ class Stops:
         before, self._others_stop = self._others_stop, False
         with suppress(RaftKVError, TimeoutError):
             async with asyncio.timeout(ANSWER_S):
-                await self._withdraw()
-                nodes = await self._keys.count()
-            self._others_stop = any(nodes[each] for each in states)
+                own, others = await self._keys.read(self._lease)
+                if own is not None:
+                    await self._keys.set(self._lease, None)
+            self._others_stop = any(others[each] for each in states)
         if self._others_stop and not before:
             log_line("waiting for the workers of another node to end. The option write_timeout limits this wait")
         return self._others_stop
