@@ -42,6 +42,11 @@ LAUNCHING = threading.Semaphore(4)
 """Starting takes most of the CPU time, and too many launches at once would reach the join timeout."""
 
 
+def leaves_orphans(backend, fault):
+    """With the backend, the kernel kills the workers of a killed agent."""
+    return fault == "agent killed" and backend != "raftkv"
+
+
 class Scenario(NamedTuple):
     backend: str = "static"
     """"static" and "c10d" are adopted, and "raftkv" is compared with c10d."""
@@ -85,7 +90,7 @@ class Scenario(NamedTuple):
     def survivors(self):
         """The ranks that a save can still gather from."""
         ranks = range(self.nodes * self.workers)
-        return [rank for rank in ranks if self.fault == "agent killed" or rank // self.workers != self.victim_node]
+        return [rank for rank in ranks if leaves_orphans(self.backend, self.fault) or rank // self.workers != self.victim_node]
 
 
 PAUSE_BETWEEN_FILES = Scenario(save="pauses", save_s=20)
@@ -106,7 +111,7 @@ def draw(seed, process_group):
     )
     fault = rng.choice(WORKER_FAULTS + AGENT_FAULTS)
     nodes, workers = rng.choice([(2, 1), (2, 1), (2, 1), (3, 1), (2, 2)])
-    if save in {"gather", "recv"} and fault != "agent killed" and workers == 1:
+    if save in {"gather", "recv"} and not leaves_orphans(backend, fault) and workers == 1:
         nodes = 3  # a sender has to survive
     saver, victim = (node * workers + rng.randrange(workers) for node in rng.sample(range(nodes), 2))
     timeouts = rng.choice([{}, {}, {"shutdown_timeout_s": 45}, {"write_timeout_s": 45}])
