@@ -431,14 +431,13 @@ def test_program_launches_twice(unchanged, variables):
 def test_next_launch_resumes_only_on_request(unchanged):
     Path(unchanged.folder, "steps.py").write_text(WITH_STEPS)
 
-    def launch(adopt, steps, **variables):
-        node = unchanged.start("--standalone", 0, adopt, program="steps.py", STEPS=str(steps), **variables)
-        assert node.wait() == 0
-        assert bool(node.said("only with RAFTKV_RESUME_FROM=.*job=NAME")) == (adopt == "1")
-        return node.job(), len(node.said(r"trained \d"))
+    def launch(steps, **variables):
+        node = unchanged.start("--standalone", 0, program="steps.py", STEPS=str(steps), **variables)
+        code = node.process.wait(200)
+        assert bool(node.said("only with RAFTKV_RESUME_FROM=.*job=NAME")) == (not variables)
+        return code, len(node.said(r"trained \d"))
 
-    first, _ = launch("1", 2)
-    assert launch("1", 3)[1] == 3
-    assert launch("1", 3, RAFTKV_RESUME_FROM=first)[1] == 1
-    assert [launch("job=llama", steps) for steps in (2, 3)] == [("llama", 2), ("llama", 1)]
+    assert launch(2) == (0, 2)
+    assert launch(3) == (1, 0)
+    assert launch(3, RAFTKV_RESUME_FROM="latest") == (0, 1)
     unchanged.check_clean()
