@@ -12,6 +12,7 @@ from raftkv.client.jobs.worker import JOB_NAMING
 from raftkv.errors import ConfigError
 from raftkv.torch._loop.agreement import any_worker, from_first_worker, world_rank
 from raftkv.torch._loop.digests import way_out
+from raftkv.torch._loop.outside import LOCAL
 from raftkv.torch._loop.program import log, log_once, this_program
 from raftkv.training import storage
 from raftkv.training.fence import has_claims
@@ -78,7 +79,7 @@ def find_checkpoint(
         patterns: Match the framework's checkpoints in the folder, for a warning about those that have no manifest.
         group: The process group of the workers.
     """
-    if os.environ.get(JOB_NAMING) == "generated" and not training.has_consent:
+    if os.environ.get(JOB_NAMING) == "generated" and training.job != LOCAL and not training.has_consent:
         log_once(
             f"job {training.job} belongs to this launch alone. A later launch resumes its checkpoints only with"
             f" {RESUME_FROM}={LATEST}, or if both have the same job=NAME in RAFTKV_ADOPT"
