@@ -1,12 +1,12 @@
-# Every command sets up what it needs. PYTHON chooses the interpreter (3.11 or newer).
-PYTHON ?= python3
+# Every command sets up what it needs. PYTHON chooses the interpreter.
+PYTHON ?= python$(shell cat .python-version)
 VENV ?= .venv
 BIN = $(VENV)/bin
 JOBS ?= $(shell echo $$(( $$(nproc) + 2 )))# two more than there are cores: tests also wait for processes
 # Tests start hundreds of processes: without bytecode files each of them compiles the whole source again.
 unexport PYTHONDONTWRITEBYTECODE
 
-include make/environments.mk make/suites.mk make/tools.mk
+include make/environments.mk make/suites.mk make/gpu.mk make/torchft.mk make/tools.mk
 .DEFAULT_GOAL = up
 .PHONY: $(shell sed -n 's/^\([a-z][a-z-]*\):.*/\1/p' $(MAKEFILE_LIST))
 
@@ -50,9 +50,7 @@ proto: $(VENV)/.dev  # raftkv/pb from proto/
 
 test-training: test-torch types-frameworks test-frameworks test-jax test-torchft  ## torchrun, the Trainer, Lightning, JAX and torchft, under faults
 
-ON_GPUS = GRPC_ENABLE_FORK_SUPPORT=0 $(SCRATCH) $(TORCH_VENV)/bin/python -m tests.gpu.run
-test-gpu: simulated-gpu  ## the code for CUDA and NCCL: on this machine's GPUs if it has two, otherwise on simulated ones (needs g++)
-	$(ON_GPUS) -m pytest -o faulthandler_timeout=0 $(OPTIONS) --suite gpu $(TESTS)
+test-gpu: gpu-tests  ## the code for CUDA and NCCL: on this machine's GPUs if it has two, otherwise on simulated ones (needs g++ and micromamba)
 
 DIST ?= dist
 BUILD_WHEEL = $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-cache-dir $(DIST)/raftkv-*.tar.gz

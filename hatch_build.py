@@ -77,7 +77,7 @@ INTERPRETED = {
 FATAL = ("Unsupported default attribute value", "Treating generator comprehension as list")
 """Warnings after which mypyc goes on, and makes something else than what is written: what breaks, or reads all at once."""
 SUSPENSIONS = (ast.Await, ast.AsyncFor, ast.AsyncWith, ast.Yield, ast.YieldFrom)
-REQUIREMENTS = ["mypy==2.4.1", "setuptools>=80", "types-protobuf"]
+REQUIREMENTS = ["mypy==2.5.0", "setuptools>=80", "types-protobuf"]
 MYPY_SETTINGS = """
 [mypy]
 explicit_package_bases = True

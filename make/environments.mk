@@ -14,7 +14,7 @@ CHROMIUM ?= $(shell command -v chromium || echo /usr/bin/chromium)
 OLDEST_TORCH ?= .venv-oldest-torch
 
 TORCH_VENV ?= .venv-torch
-TORCH_VERSION ?= 2.13.0
+TORCH_VERSION ?= 2.16.0
 
 SOFTWARE ?= $(VENV)/software
 
@@ -42,14 +42,14 @@ $(VENV)/.tools: $(BIN)/uv
 	$(MAKE) tools
 	touch $@
 
-FRAMEWORKS = accelerate==1.16.0 jax==0.10.2 jaxlib==0.10.2 lightning==2.6.6 opentelemetry-exporter-otlp-proto-http==1.45.2 optuna==5.1.0 peft==0.22.0 \
-  submitit==1.5.4 torchdata==0.11.0 torchft==0.2.0 transformers==5.27.1 trl==1.20.0
+FRAMEWORKS = accelerate==1.16.0 jax==0.12.2 jaxlib==0.12.2 lightning==2.6.6 optuna==5.1.0 peft==0.22.0 \
+  submitit==1.5.4 torchdata==0.11.0 transformers==5.27.1 trl==1.21.1
 $(TORCH_VENV)/.frameworks: $(TORCH_VENV)/.done
 	$(TORCH_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile $(FRAMEWORKS)
 	touch $@
 
 # For checkpoints in buckets. s3fs has the version of fsspec in pyproject.toml.
-BUCKETS = aiobotocore==3.11.0 boto3==1.44.23 botocore==1.44.23 flask==3.1.3 flask-cors==6.1.0 mfusepy==3.2.0 'moto[s3]==5.2.7' s3fs==2026.9.0
+BUCKETS = aiobotocore==3.11.0 boto3==1.44.23 botocore==1.44.23 flask==3.1.3 flask-cors==6.1.0 mfusepy==3.3.0 'moto[s3]==5.2.7' s3fs==2026.9.0
 DOWNLOAD_RCLONE = apt-get download -qq rclone
 %/.buckets: %/.done
 	command -v fusermount3 >/dev/null || { $(APT_INSTALL) fuse3; }
@@ -63,19 +63,15 @@ else
 endif
 	touch $@
 
-simulated-gpu: $(TORCH_VENV)/.frameworks  # compiles the simulation into build/, if torch is a CPU build
-	$(TORCH_VENV)/bin/python -m tests.gpu.simulation.build
-
 $(OLDEST_TORCH)/.done: $(VENV)/.dev
 	rm -rf $(OLDEST_TORCH)
-	$(CONDA_CREATE) "$(abspath $(OLDEST_TORCH))" 'pytorch=2.6.0=cpu_generic*' numpy \
-	  python=$$($(BIN)/python -c "import sysconfig; print(sysconfig.get_python_version())")
+	$(CONDA_CREATE) "$(abspath $(OLDEST_TORCH))" 'pytorch=2.10.0=cpu_generic*' numpy python=$$(cat .python-version)
 	$(BIN)/python tests/torch/see.py $(OLDEST_TORCH)
 	$(OLDEST_TORCH)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile transformers==4.57.6 accelerate==1.16.0 lightning==2.5.0.post0 submitit==1.5.4 torchdata==0.11.0
 	touch $@
 
 $(VENV)/.ui: $(VENV)/.dev
-	$(call install,$(VENV),playwright==1.65.2)
+	$(call install,$(VENV),playwright==1.66.1)
 	touch $@
 
 $(CHROMIUM):
@@ -89,7 +85,7 @@ $(VENV)/%/bin/helm:
 $(TORCH_VENV)/.done: $(VENV)/.dev
 	$(BIN)/python -m venv --without-pip $(TORCH_VENV)
 	$(BIN)/python tests/torch/see.py $(TORCH_VENV)
-	$(TORCH_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile torch==$(TORCH_VERSION) numpy
+	$(call install,$(TORCH_VENV),torch==$(TORCH_VERSION) numpy)
 	$(TORCH_VENV)/bin/python -c "import torch.distributed.run, torch._dynamo"
 	touch $@
 
@@ -103,25 +99,17 @@ $(VENV)/.dist: $(VENV)/.dev
 	$(call install,$(VENV),auditwheel==6.8.2 twine==7.0.0)
 	touch $@
 
-# rocksdict has wheels up to Python 3.14. Without that, micromamba installs it; without micromamba, the machine's newest must do.
-working = $(shell $1 -c '' 2>/dev/null && echo $1)
-CONDA_PYTHON = $(if $(shell command -v micromamba),build/python/bin/python)
-NEWEST_PYTHON ?= $(or $(call working,python3.14),$(CONDA_PYTHON),$(call working,python3.13),$(call working,python3.12),$(PYTHON))
-ON_NEWEST = $(MAKE) PYTHON=$(NEWEST_PYTHON) CLIENTS_PYTHON=$(PYTHON) VENV=build/newest/venv DIST=build/newest/dist
-newest-python:
-	$(NEWEST_PYTHON) --version 2>/dev/null || $(CONDA_CREATE) "$(CURDIR)/build/python" python=3.14
-
 $(BIN)/uv:
-	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "raftkv needs Python 3.11 or newer: make PYTHON=python3.x"; exit 1; }
+	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' || { echo "raftkv needs Python 3.14: make PYTHON=/path/to/python3.14"; exit 1; }
 	$(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check "pip>=23.2" uv==0.13.15
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check uv==0.14.1
 
 $(VENV)/.run: $(BIN)/uv pyproject.toml
 	@$(call install,$(VENV),-e .)
 	@touch $@
 
 # Clients of etcd that tests run unchanged and whose dependencies go with nothing else, and Debian's etcdctl, etcd, promtool and nginx.
-CLIENTS_PYTHON ?= $(BIN)/python# their grpcio has wheels up to Python 3.12
+CLIENTS_PYTHON ?= /usr/bin/python3# Debian's, because their grpcio has wheels up to Python 3.12
 DOWNLOAD = apt-get download -qq etcd-client etcd-server nginx && { apt-get download -qq promtool 2>/dev/null || apt-get download -qq prometheus; }
 $(VENV)/clients/.done: $(BIN)/uv tests/etcd_clients/requirements.txt make/environments.mk
 	$(CLIENTS_PYTHON) -m venv --without-pip $(VENV)/clients

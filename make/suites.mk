@@ -44,9 +44,6 @@ LOOSE = arg-type assignment method-assign no-any-return no-untyped-call operator
 types-frameworks: $(TORCH_VENV)/.frameworks  # every attribute, function and argument that the integrations use exists in the frameworks
 	$(TORCH_VENV)/bin/python -m mypy --cache-dir .mypy_cache/frameworks $(addprefix --disable-error-code ,$(LOOSE)) raftkv/torch raftkv/jax
 
-test-torchft: $(TORCH_VENV)/.frameworks  # torchft's own client and Manager
-	$(TORCH_PYTEST) --suite torchft $(TESTS)
-
 # These tests fork their workers from a process that uses grpcio, whose fork handlers may crash a child.
 FRAMEWORKS_PYTEST = GRPC_ENABLE_FORK_SUPPORT=0 $(TORCH_PYTEST) --suite frameworks
 test-frameworks: $(TORCH_VENV)/.frameworks $(TORCH_VENV)/.buckets  # Hugging Face's Trainer, Lightning and torch.distributed.checkpoint through a job's faults
@@ -54,9 +51,6 @@ test-frameworks: $(TORCH_VENV)/.frameworks $(TORCH_VENV)/.buckets  # Hugging Fac
 
 test-jax: $(TORCH_VENV)/.frameworks  # processes of JAX that find each other through the cluster
 	$(TORCH_PYTEST) --suite jax $(TESTS)
-
-test-newest-torch:  # the torch that `pip install '.[torch]'` gives; its environment has 6 GB
-	$(MAKE) test-torch TORCH_VENV=.venv-newest-torch TORCH_VERSION=2.14.1
 
 test-oldest-torch: TORCH_VENV = $(OLDEST_TORCH)
 test-oldest-torch: $(OLDEST_TORCH)/.buckets  # the same tests on the oldest supported torch, transformers and Lightning; needs micromamba, for conda-forge's small CPU build of torch

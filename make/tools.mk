@@ -16,9 +16,6 @@ fuzz: $(VENV)/.dev  # bytes and messages from seeds, at both ports and every met
 	$(BIN)/python -m tests.server.peer.fuzz $(SEED) $(SEEDS)
 	$(BIN)/python -m tests.server.rpc.fuzz $(SEED) $(LIVES)
 
-bench-gpu: simulated-gpu  # what a save copies from the simulated GPUs: docs/reference/gpu-rules.md
-	$(ON_GPUS) -m benchmarks.gpu_saves $(BENCH)
-
 manifests:  # deploy/kubernetes from the Helm chart; needs helm
 	deploy/helm/render deploy/kubernetes
 
