@@ -84,8 +84,9 @@ test-wheel: dist  # the compiled wheel as users get it, and the server's tests o
 	$(MAKE) test-installed PACKAGE="$$(echo $(DIST)/*manylinux*.whl)" BUILD=compiled TESTS="$(COMPILED_TESTS)"
 
 CLIENT_PACKAGE ?= git+file://$(CURDIR)\#subdirectory=raftkv-client
-test-client: $(VENV)/.dev  # raftkv-client of the last commit, from its git URL, in an empty environment
-	empty=$$(mktemp -d) && trap 'rm -rf $$empty' EXIT && $(BIN)/python -m venv --without-pip $$empty \
+NEWEST_PYTHON ?= $(shell python3.15 -c '' 2>/dev/null && echo python3.15 || echo $(BIN)/python)
+test-client: $(VENV)/.dev  # raftkv-client of the last commit, from its git URL, in an empty environment of Python 3.15 if there is one
+	empty=$$(mktemp -d) && trap 'rm -rf $$empty' EXIT && $(NEWEST_PYTHON) -m venv --without-pip $$empty \
 	  && $(call install,$$empty,"$(CLIENT_PACKAGE)") \
 	  && RAFTKV_CLIENT_INSTALLED=$$empty $(BIN)/pytest $(OPTIONS) --suite client
 
@@ -94,16 +95,7 @@ test-client-wheel: $(VENV)/.dev  # builds the wheel of raftkv-client in dist/, a
 	$(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir $(DIST) ./raftkv-client
 	$(MAKE) test-client CLIENT_PACKAGE="$$(echo $(DIST)/raftkv_client-*.whl)"
 
-test-versions: test-lowest test-newest  # both ends of the version ranges: make test-versions NEWEST_PYTHON=/path/to/python3.14
-
 LOWEST = $(shell sed -n '/^dependencies/,/^]/s/^ *"\([a-z0-9-]*\)>=\([0-9.]*\).*/\1==\2/p' pyproject.toml)
 LOWEST_TESTS ?= tests/server tests/client tests/cli tests/tls tests/test_telemetry.py tests/test_config.py
 test-lowest:  # the last commit from its git URL, with the lowest version of each dependency
 	$(MAKE) test-installed PACKAGE="$(LOWEST) git+file://$(CURDIR)" TESTS="$(LOWEST_TESTS)"
-
-test-newest: newest-python  # both builds on the newest Python, with the newest version of each dependency
-	$(ON_NEWEST) unit test-slow test-installed test-wheel
-
-NEWEST_TESTS ?= tests/client tests/recipes
-test-newest-client: newest-python $(VENV)/.dev  # the client and the recipes, which depend most on the version of asyncio
-	RAFTKV_OTHER_PYTHON="$(abspath $(BIN))/python" $(ON_NEWEST) unit TESTS="--suite slow tests/surface/test_interpreters.py $(NEWEST_TESTS)"

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from raftkv._torch_version import ADOPT, DECLINED, log_declined, wants_adoption
+from raftkv._adoption import ADOPT, DECLINED, log_declined, wants_adoption
 
 Creator = Callable[[Any], Any]
 """Makes a handler from torch's RendezvousParameters."""

@@ -14,7 +14,7 @@ jobs:
       matrix:
         part: [store, client, training]
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --init --shm-size=6g
     timeout-minutes: 90
     steps:
@@ -22,33 +22,17 @@ jobs:
         with:
           fetch-depth: 0 # the releases are tested from the history
           path: raftkv # in a folder that belongs to the container's user, as git requires
-      - uses: mamba-org/setup-micromamba@v2 # with which the gate installs helm and the newest Python
+      - uses: mamba-org/setup-micromamba@v2 # with which the gate installs helm and torch's CPU builds
       - run: bash raftkv/.ci/run ${{ matrix.part }}
-  pythons:
-    runs-on: ubuntu-latest
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.12", "3.13", "3.14"]
-    container:
-      image: python:${{ matrix.python }}-bookworm
-      options: --init --shm-size=6g
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0
-          path: raftkv
-      - run: make -C raftkv test test-slow test-installed CLIENTS_PYTHON=/usr/bin/python3 # Debian's 3.11, for the clients of etcd
   long:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-latest
     strategy:
       fail-fast: false
       matrix:
-        targets: [unit test-slow interop, chaos-sim, test-training, test-oldest-torch, test-newest-torch, test-kubernetes test-ui applications, mutants]
+        targets: [unit test-slow interop, chaos-sim, test-training, test-oldest-torch, test-kubernetes test-ui applications, mutants]
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --init --shm-size=6g
     timeout-minutes: 360
     env:
@@ -60,4 +44,7 @@ jobs:
           fetch-depth: 0
           path: raftkv
       - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: make -C raftkv tools ${{ matrix.targets }}

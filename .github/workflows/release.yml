@@ -12,16 +12,12 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - name: The tag is the version of the source
-        run: test "$GITHUB_REF_NAME" = "v$(python3 -c 'import raftkv; print(raftkv.__version__)')"
+        run: test "$GITHUB_REF_NAME" = "v$(sed -n 's/^__version__ = "\(.*\)"/\1/p' raftkv/__init__.py)"
   server:
     needs: version
     runs-on: ubuntu-latest
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
     container:
-      image: python:${{ matrix.python }}-bookworm
+      image: python:3.14-bookworm
       options: --init --shm-size=6g
     timeout-minutes: 60
     steps:
@@ -29,17 +25,17 @@ jobs:
         with:
           fetch-depth: 0 # upgrades are tested from the history
           path: raftkv # in a folder that belongs to the container's user, as git requires
-      - run: make -C raftkv test-wheel CLIENTS_PYTHON=/usr/bin/python3 # Debian's 3.11, for the clients of etcd
+      - run: make -C raftkv test-wheel
       - uses: actions/upload-artifact@v4
         with:
-          name: raftkv-python${{ matrix.python }}
+          name: raftkv
           path: raftkv/dist/*manylinux*.whl
           if-no-files-found: error
   client:
     needs: version
     runs-on: ubuntu-latest
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --init
     timeout-minutes: 20
     steps:

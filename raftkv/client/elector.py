@@ -23,7 +23,6 @@ from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import ClientClosedError, LostError, RaftKVError, RequestError
 from raftkv.recipes import arguments
 from raftkv.recipes.caller import CALLING_THREAD
-from raftkv.recipes.dropped_cancellations import repeat_if_dropped
 from raftkv.recipes.election import CALLBACK_TERM, Election, Leadership
 from raftkv.recipes.health import Healthy
 from raftkv.recipes.held import describe, is_loss
@@ -226,9 +225,7 @@ class Elector:
             term._work.keep_for_threads(self._block)
         self._campaign.cancel()
         if term is not None:
-            block = self._block
-            repeat_if_dropped(self._campaign, lambda: block.task is self._campaign)
-            block.cancellable = False  # a second cancellation would interrupt the callback's clean-up
+            self._block.cancellable = False  # a second cancellation would interrupt the callback's clean-up
             for each in term._work:
                 if not each.main:
                     each.excuse_caller()

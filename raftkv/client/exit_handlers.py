@@ -49,12 +49,6 @@ def end_by_signal(number: int) -> NoReturn:
         os._exit(128 + number)
 
 
-def _other_threads() -> list[threading.Thread]:
-    """The threads that the interpreter waits for before it exits, except the caller and the main thread."""
-    excepted = {threading.current_thread(), threading.main_thread()}
-    return [thread for thread in threading.enumerate() if not thread.daemon and thread.is_alive() and thread not in excepted]
-
-
 class _LeasesToRevoke:
     """The leases, each with the function of its client that revokes it. Any thread may call the methods."""
 
@@ -107,20 +101,7 @@ class _LeasesToRevoke:
         from multiprocessing.util import Finalize  # noqa: PLC0415   # as above
 
         if parent_process() is not None:
-            Finalize(None, self._revoke_after_threads, exitpriority=0)
-
-    def _revoke_after_threads(self) -> None:
-        """Python 3.11 runs the finalizers when the child's function returns, while its threads may work on for any time."""
-
-        def join_and_revoke() -> None:
-            while running := _other_threads():
-                running[0].join()
-            self.revoke_all()
-
-        if _other_threads():
-            threading.Thread(target=join_and_revoke, name="raftkv-exit", daemon=False).start()
-        else:
-            self.revoke_all()
+            Finalize(None, self.revoke_all, exitpriority=0)
 
     # --- signals
 

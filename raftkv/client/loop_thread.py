@@ -232,7 +232,7 @@ async def _end_everything() -> None:
     loop = asyncio.get_running_loop()
     await loop.shutdown_asyncgens()
     await forked.close_all(loop)
-    with suppress(RuntimeError):  # Python 3.12 may start no thread at its exit, by when it has joined those of the executor
+    with suppress(RuntimeError):  # Python may start no thread at its exit, by when it has joined those of the executor
         await loop.shutdown_default_executor()
 
 

@@ -16,7 +16,6 @@ from raftkv.errors import LostError, NotAcquiredError, RequestError, SessionExpi
 from raftkv.recipes import arguments, key_names
 from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.contenders import Contender
-from raftkv.recipes.dropped_cancellations import task_that_calls
 from raftkv.recipes.health import Health
 from raftkv.recipes.held import Held, describe
 from raftkv.recipes.log import ClientLogger
@@ -224,7 +223,6 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             ClientClosedError: The client was closed during the wait.
             WaitCancelledError: `cancel` was called.
         """
-        caller = owner or task_that_calls(Acquirable.acquire)
         owner = owner or asyncio.current_task()
         identity = self._identity  # a semaphore or party returns a new one each time
         self._sessions.reject_reentry(identity, self.name, owner)
@@ -254,7 +252,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             raise
         self._sessions.add_owner(identity, owner)
         held._stop_timeout_s = inf if self._stop_timeout_s is None else self._stop_timeout_s
-        self._callers.add(held, caller)
+        self._callers.add(held, owner)
         held.ended.add_callback(lambda: self._sessions.remove_owner(identity, owner))
         return held
 
@@ -271,7 +269,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         Raises:
             NotHolderError: Only another task has a hold, as after `create_task(lock.acquire())`. Call `release` of that result.
         """
-        held = self._callers.to_release(owner or task_that_calls(Acquirable.release))
+        held = self._callers.to_release(owner or asyncio.current_task())
         if held is None:
             return False
         was_held = not held.lost.announced

@@ -10,8 +10,7 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import Any, NamedTuple
 
-from raftkv.recipes.dropped_cancellations import suspended_in
-
+_SUSPENDED = frozenset({"coroutine", "coroutine_wrapper", "generator", "async_generator", "async_generator_asend"})
 CANCELLATION_STEPS = 16
 """The iterations of the event loop within which a cancellation reaches the tasks of nested TaskGroups."""
 
@@ -51,8 +50,18 @@ def search_calls(visit: Visitor, steps: int = CANCELLATION_STEPS) -> None:
 def _search(loop: asyncio.AbstractEventLoop) -> None:
     cancelled = (task for task in asyncio.all_tasks(loop) if task.cancelling())
     calls = [
-        ThreadCall(each, task) for task in cancelled for each in gc.get_referents(*suspended_in(task)) if type(each) is Context
+        ThreadCall(each, task) for task in cancelled for each in gc.get_referents(*_suspended_in(task)) if type(each) is Context
     ]
     for visit, steps in _VISITORS.pop(loop).items():
         if visit(calls) and steps:
             search_calls(visit, steps - 1)
+
+
+def _suspended_in(task: asyncio.Task[Any]) -> list[Any]:
+    """The coroutines and generators in which a task waits, the outermost first. `cr_await` would end at an asynchronous generator."""
+    suspended = [task.get_coro()]
+    for each in suspended:
+        suspended += [
+            inner for inner in gc.get_referents(each) if type(inner).__name__ in _SUSPENDED and inner not in suspended
+        ]
+    return suspended

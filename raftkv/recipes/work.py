@@ -11,7 +11,6 @@ from typing import Any
 from weakref import ref
 
 from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD, in_signal_handler, running_loop, running_task
-from raftkv.recipes.dropped_cancellations import repeat_if_dropped
 from raftkv.recipes.signal import PROCESS_ENDS
 from raftkv.recipes.thread_calls import ThreadCall, search_calls
 
@@ -103,7 +102,6 @@ class Block:
         elif self.task is not asyncio.current_task():
             first(self)
             self.cancellations += self.task.cancel()
-            repeat_if_dropped(self.task, lambda: self.cancellations > 0)
 
     def uncancel(self) -> bool:
         """Takes back the requests of `cancel`, and prevents further ones. Returns whether there were some, and no others."""

@@ -8,14 +8,6 @@ The module `worlds` keeps the processes of workers when their world ends (docs/t
 raftkv.tcpstore implements the endpoint, and does not need torch.
 """
 
-import torch as _torch  # noqa: F401  # _problem reads its version
-
-from raftkv._torch_version import problem as _problem
-from raftkv.log_line import log_line as _log_line
-
-if _problem():
-    _log_line(f"{_problem()}", prefix="")
-
 from raftkv.torch.init_method import register as _register
 from raftkv.torch.loaders import ignore_notices
 from raftkv.torch.server import StoreServer

@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 import torch
 
-from raftkv._torch_version import OLDEST
 from raftkv.errors import ConfigError
 from raftkv.log_line import log_line
 
@@ -52,7 +51,7 @@ class Library(NamedTuple):
         return f"The tested versions are {self.oldest} to {self.newest_tested}: install one of those, or upgrade raftkv"
 
 
-TORCH = Library("torch", str(torch.__version__), ".".join(map(str, OLDEST)), "2.13")
+TORCH = Library("torch", str(torch.__version__), "2.10", "2.16")
 
 
 def _major(version: str) -> int:

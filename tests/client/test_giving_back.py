@@ -203,9 +203,6 @@ async def test_a_block_that_revokes_its_own_lease_releases_the_lock(client, pref
     assert not await client.lock(prefix).locked()
 
 
-@pytest.mark.skipif(
-    (3, 12) <= sys.version_info < (3, 12, 3), reason="this machine lacks a Python that starts threads at exit (cpython#113964)"
-)
 def test_an_exit_handler_that_runs_after_that_of_the_client_gets_locks_and_leases(endpoint, prefix):
     program = f"""
         import asyncio, atexit

@@ -1,6 +1,5 @@
-"""Members on different versions of Python apply the entries of jobs alike. `make test-newest-client` names the other one."""
+"""Processes with different orders of sets apply the entries of jobs alike."""
 
-import os
 import pickle
 import subprocess
 import sys
@@ -22,10 +21,10 @@ def test_random_logs_with_new_characters_have_equal_effects(tmp_path):
         logs.append([reworded(entry, NEW_IN_UNICODE).data for entry in drawn.log.fed])
     (tmp_path / "logs").write_bytes(pickle.dumps(logs))
 
-    def digests(python, order_of_sets):
-        command = [python, "-P", ROOT / "tests/surface/replay_jobs.py", tmp_path / "logs"]
+    def digests(order_of_sets):
+        command = [sys.executable, "-P", ROOT / "tests/surface/replay_jobs.py", tmp_path / "logs"]
         return subprocess.check_output(command, env=environment_of(ROOT) | {"PYTHONHASHSEED": order_of_sets}).splitlines()
 
-    own, other = digests(sys.executable, "1"), digests(os.environ.get("RAFTKV_OTHER_PYTHON", sys.executable), "2")
+    own, other = digests("1"), digests("2")
     assert len(own) > 200 * len(logs)
     assert next((line for line, second in zip(own, other, strict=True) if line != second), None) is None

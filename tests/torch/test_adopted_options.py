@@ -10,7 +10,7 @@ import pytest
 from torch.distributed.elastic.rendezvous import RendezvousParameters, c10d_rendezvous_backend
 from torch.distributed.elastic.rendezvous.api import rendezvous_handler_registry as registry
 
-from raftkv import _torch_version, _torchrun
+from raftkv import _torchrun
 from raftkv.errors import ConfigError
 from raftkv.job_account import line_of, why_failed
 from raftkv.pb import rendezvous as pb
@@ -43,11 +43,11 @@ def test_nothing_changes_without_a_value(create, capsys, value):
 
 
 def test_entry_point_imports_nothing_more():
-    program = "import sys, raftkv._torch_version, raftkv._torchrun as plugin; plugin.get_handler(); print(*sys.modules)"
+    program = "import sys, raftkv._adoption, raftkv._torchrun as plugin; plugin.get_handler(); print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert [each for each in modules if each.startswith(("raftkv", "torch"))] == [
         "raftkv",
-        "raftkv._torch_version",
+        "raftkv._adoption",
         "raftkv._torchrun",
     ]
 
@@ -117,15 +117,6 @@ def test_missing_private_name_declines_with_one_line(create, monkeypatch, capsys
     assert "RAFTKV_ADOPT" not in os.environ
     assert native.shutdown()
     assert os.environ["RAFTKV_ADOPT"] == "1"
-
-
-@pytest.mark.parametrize(("program", "lines"), [("bin/torchrun", 1), ("train.py", 0)])
-def test_launcher_of_an_old_torch_declines(monkeypatch, capsys, program, lines):
-    monkeypatch.setenv("RAFTKV_ADOPT", "1")
-    monkeypatch.setattr("torch.__version__", "2.5.1")
-    monkeypatch.setattr("sys.orig_argv", ["python", program])
-    _torch_version.refuse_old_launcher()
-    assert capsys.readouterr().err.count("declined") == lines
 
 
 def test_agent_in_another_thread_declines(create, capsys):

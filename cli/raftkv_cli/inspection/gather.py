@@ -225,7 +225,7 @@ def _with_certificate(cli: CliContext, facts: MemberFacts) -> MemberFacts:
             context.wrap_socket(plain, server_hostname=address.host) as encrypted,
         ):
             shown = encrypted.getpeercert(binary_form=True)
-            chain = encrypted._sslobj.get_unverified_chain()  # type: ignore[attr-defined]  # noqa: SLF001 (public from Python 3.13)
+            chain = encrypted.get_unverified_chain()
     except OSError as error:
         return _without(facts, "its certificate", error)
     assert shown is not None  # a TLS server always presents one
@@ -233,7 +233,7 @@ def _with_certificate(cli: CliContext, facts: MemberFacts) -> MemberFacts:
 
     from raftkv.tls.issuers import certificates_in, first_to_expire, unused
 
-    presented = certificates_in("".join(each.public_bytes() for each in chain).encode())
+    presented = certificates_in("".join(map(ssl.DER_cert_to_PEM_cert, chain)).encode())
     trusted = certificates_in(_trusted(cli))
     facts = replace(facts, issuer=first_to_expire(presented, trusted), unused_issuers=unused(presented, trusted))
     return replace(facts, certificate_ends=x509.load_der_x509_certificate(shown).not_valid_after_utc.timestamp())

@@ -25,7 +25,7 @@ from typing import NamedTuple
 from torch.distributed import DistError, TCPStore
 from torch.distributed.elastic.rendezvous import RendezvousConnectionError, RendezvousTimeoutError, utils
 
-from raftkv._torch_version import ADOPT
+from raftkv._adoption import ADOPT
 from raftkv.client.environment import Access
 from raftkv.client.jobs.waiting import FIRST_S
 from raftkv.clock import SystemClock

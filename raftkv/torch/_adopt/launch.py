@@ -10,7 +10,7 @@ from typing import Any
 from torch.distributed.elastic.rendezvous import RendezvousParameters
 from torch.distributed.elastic.rendezvous.utils import parse_rendezvous_endpoint
 
-from raftkv._torch_version import ADOPT
+from raftkv._adoption import ADOPT
 from raftkv.client.jobs.options import ADOPT_OPTIONS, EMBED_OPTIONS, OPTIONS, Options
 from raftkv.client.jobs.settings import job_settings
 from raftkv.client.jobs.signals import parse_signals

@@ -184,10 +184,7 @@ class AgentHooks:
         self._monitor_interval_s: float = spec.monitor_interval
         spec.monitor_interval = 0  # torch reads it once, after the first start. `_pause` sleeps instead
         self._news = threading.Lock()
-        """Released after a change of the job's status. Unlike an Event, it survives the exception of a signal handler.
-
-        A SimpleQueue of Python 3.11 would wait for ever if a signal handler or the scheduler delays `get` beyond its timeout.
-        """
+        """Released after a change of the job's status. Unlike an Event, it survives the exception of a signal handler."""
         self._news.acquire()
         self._node: NodeAgent | None = None
         """Set from the first round on."""

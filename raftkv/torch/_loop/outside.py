@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, Self, cast
 
-from raftkv._torch_version import DECLINED
+from raftkv._adoption import DECLINED
 from raftkv.client.jobs.worker import Place
 from raftkv.torch._loop.program import Program, program_at
 from raftkv.training.fence import Fence

@@ -146,8 +146,6 @@ class Model:
         self.name = name
         self.outcome = outcome
         self.tasks: list[Task] = []
-        self._dropped_cancellations = Counter[Task]()
-        """Before Python 3.12, the program's own `wait_for` drops one that arrives just as its call ends."""
         self.calls: list[Call] = []
         self.ending = False
         self.disturbed = False
@@ -263,18 +261,17 @@ class Model:
     ) -> Any:
         """Calls a method. An error is a violation unless `raises`, a fault or a cancellation explains it.
 
-        `wait_for`: a timeout for `asyncio.wait_for`, which makes the call in another task before Python 3.12.
+        `wait_for`: a timeout for `asyncio.wait_for`.
         """
         call = Call(task, target, method, self.runtime.now())
         function = partial(self.use(target, method), *args, **options)
         label = f"{type(target).__name__}.{method}"
         self.calls.append(call)
         self.note(task, label)
-        requests, dropped = self._cancel_requests(), self._dropped_cancellations[task]
+        requests = self._cancel_requests()
         try:
             if wait_for is None or self.runtime.blocking:
                 result = await self.runtime.invoke(function)
-                requests += self._dropped_cancellations[task] - dropped
                 if self._cancel_requests() > requests and method != "stop":  # an elector cancels the callback that stops it
                     self.report("cancellation ignored", f"{label} returns, although its task was cancelled")
             else:
@@ -289,8 +286,6 @@ class Model:
             raise
         finally:
             call.ended = self.runtime.now()
-            if wait_for is not None and not isinstance(call.error, asyncio.CancelledError):
-                self._dropped_cancellations[task] += max(0, self._cancel_requests() - requests)
         self.note(task, f"{label} returns {result!r:.100}")
         return result
 

@@ -1,7 +1,6 @@
-"""A block ends after a loss, also if it spends its time in `wait_for`, which drops cancellations in Python 3.11."""
+"""A block ends after a loss, also if it spends its time in `wait_for`."""
 
 import asyncio
-import sys
 from contextlib import suppress
 
 import pytest
@@ -51,7 +50,7 @@ FORMS = {
 
 
 @pytest.mark.parametrize("form", FORMS)
-@pytest.mark.parametrize("turns", [0, 1, 2] if sys.version_info < (3, 12) else [1, 2])  # later, a loop with 0 never suspends
+@pytest.mark.parametrize("turns", [1, 2])  # a loop with 0 never suspends
 def test_a_loss_in_any_turn_ends_a_loop_of_wait_for_and_spares_its_clean_up(form, turns):
     async def work(held, cleaned):
         async with held:
