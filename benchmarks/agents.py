@@ -118,7 +118,7 @@ class Crowd:
             connection.crash()
 
     async def _all(
-        self, begin: "Callable[[Connection], None]", agents: int, connections: "Sequence[Connection] | None" = None
+        self, begin: Callable[[Connection], None], agents: int, connections: Sequence[Connection] | None = None
     ) -> None:
         self._left = agents
         self._done = asyncio.get_running_loop().create_future()

@@ -32,7 +32,7 @@ class LoadStats:
     p99_ms: float
 
 
-def build(output: Path) -> "Load":
+def build(output: Path) -> Load:
     """Compiles etcdload, which takes a second or two because Go caches the library."""
     if shutil.which("go") is None or not LIBRARY.exists():
         raise ToolMissingError(f"the load generator needs Go and etcd's client library: {PACKAGES}")

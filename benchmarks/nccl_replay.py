@@ -40,7 +40,7 @@ class Cost(NamedTuple):
     member_cpu_s: float
     """That of the busiest member, less what it uses in the same time without requests."""
 
-    def times(self, factor: float) -> "Cost":
+    def times(self, factor: float) -> Cost:
         """Multiplies each figure."""
         return Cost(*(each * factor for each in self))
 

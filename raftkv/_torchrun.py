@@ -30,7 +30,7 @@ def _wrap_backends() -> None:
     """Torch's `register` rejects a name that is taken."""
     try:
         creators = sys.modules["torch.distributed.elastic.rendezvous.api"].rendezvous_handler_registry._registry  # noqa: SLF001
-    except (KeyError, AttributeError):
+    except KeyError, AttributeError:
         log_declined("this torch lacks rendezvous_handler_registry._registry")
         return
     creators.update({backend: partial(_adopt, create) for backend, create in creators.items()})

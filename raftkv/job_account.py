@@ -19,7 +19,7 @@ _OWN_STORE_TIMEOUT = re.compile(
 """torch's errors if a worker serves a TCPStore of its own, and those of other nodes look for it on their own machines."""
 
 
-def state_kind(phase: pb.Phase, outcome: pb.Outcome, *, paused: bool, has_nodes: bool, is_still: bool) -> "pb.JobState.Kind":
+def state_kind(phase: pb.Phase, outcome: pb.Outcome, *, paused: bool, has_nodes: bool, is_still: bool) -> pb.JobState.Kind:
     """The one state that all views show."""
     if phase == pb.CLOSED:
         return {pb.SUCCEEDED: pb.JobState.SUCCEEDED, pb.FAILED: pb.JobState.FAILED}.get(outcome, pb.JobState.CANCELED)

@@ -19,7 +19,7 @@ def log_line(text: str, *, prefix: str = "raftkv: ") -> None:
     except OSError as error:
         if error.errno in READER_HAS_ENDED:
             _discard_stderr()
-    except (AttributeError, ValueError, RuntimeError):
+    except AttributeError, ValueError, RuntimeError:
         pass  # stderr is None, is closed, or is in the write that a signal handler has interrupted
 
 

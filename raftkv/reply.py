@@ -10,14 +10,12 @@ callback runs at once, within `set_result`. So the caller of `set_result` must b
 
 from asyncio import CancelledError, Future, get_running_loop
 from collections.abc import Callable, Generator
-from typing import Generic, TypeVar, cast
-
-T = TypeVar("T")
+from typing import cast
 
 _PENDING, _DONE, _CANCELLED = range(3)
 
 
-class Reply(Generic[T]):
+class Reply[T]:
     """One value or one exception, for one callback. Can also be awaited, once."""
 
     __slots__ = ("_callback", "_error", "_state", "_value")
@@ -69,7 +67,7 @@ class Reply(Generic[T]):
         self._state, self._callback = _CANCELLED, None
         return True
 
-    def add_done_callback(self, callback: "Callable[[Reply[T]], None]") -> None:
+    def add_done_callback(self, callback: Callable[[Reply[T]], None]) -> None:
         """Sets the only callback. Calls it at once if the reply is already done."""
         assert self._callback is None, "only one can wait for a reply"
         if self._state == _DONE:

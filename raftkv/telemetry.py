@@ -24,7 +24,7 @@ PIPE_BUF = select.PIPE_BUF
 """The number of bytes that a pipe takes without blocking when poll(2) reports that it is writable (POSIX)."""
 
 
-def configure_logs(level: str, style: str, outputs: Sequence[str] = ("stderr",)) -> "LogOutputs":
+def configure_logs(level: str, style: str, outputs: Sequence[str] = ("stderr",)) -> LogOutputs:
     """Writes log lines of at least `level` to standard error, standard output or files, as `console` or `json`.
 
     Raises:

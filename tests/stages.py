@@ -129,7 +129,7 @@ class Runner:
             rows.append((stage.name, commit, outcome, time, str(failures or "")))
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         rows.insert(1, ["-" * width for width in widths])
-        return "\n".join(f"| {' | '.join(map(str.ljust, row, widths))} |" for row in rows)
+        return "\n".join(f"| {' | '.join(map(str.ljust, row, widths, strict=False))} |" for row in rows)
 
     def _make(self, stage, log):
         with log.open("wb") as output:

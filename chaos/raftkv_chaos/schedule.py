@@ -67,7 +67,7 @@ class Schedule:
     faults: tuple[Fault, ...]
     duration_s: float
 
-    def without(self, positions: "frozenset[int]") -> "Schedule":
+    def without(self, positions: frozenset[int]) -> Schedule:
         """Returns the schedule without the faults at these positions."""
         return replace(self, faults=tuple(fault for position, fault in enumerate(self.faults) if position not in positions))
 
@@ -76,7 +76,7 @@ class Schedule:
         return json.dumps({"duration_s": self.duration_s, "faults": [to_json(fault) for fault in self.faults]}, indent=1)
 
     @classmethod
-    def from_json(cls, text: str | bytes) -> "Schedule":
+    def from_json(cls, text: str | bytes) -> Schedule:
         """Parses the result of `to_json`.
 
         Raises:

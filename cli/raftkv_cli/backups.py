@@ -67,7 +67,7 @@ def move_other_history(file: Path, new: Path) -> str:
 
     try:
         earlier = snapshot_file_origin(file)
-    except (SnapshotFileError, OSError):
+    except SnapshotFileError, OSError:
         return ""
     if snapshot_file_origin(new).continues(earlier):
         return ""

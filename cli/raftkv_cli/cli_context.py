@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import cache, wraps
 from math import inf
-from typing import TYPE_CHECKING, Any, BinaryIO, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, BinaryIO, Concatenate
 
 import click
 
@@ -27,9 +27,6 @@ if TYPE_CHECKING:
 
     from raftkv.client import Client, TLSConfig
 
-Parameters = ParamSpec("Parameters")
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True)
 class CliContext:
@@ -37,7 +34,7 @@ class CliContext:
 
     settings: GlobalSettings
 
-    def client(self, *endpoints: str, lasting: bool = False) -> "Client":
+    def client(self, *endpoints: str, lasting: bool = False) -> Client:
         """A client for `endpoints`; default: those of --endpoints. `lasting`: it retries without a time limit."""
         from raftkv.client import Client
 
@@ -53,11 +50,11 @@ class CliContext:
             wait_for_ready=lasting,  # a user at a terminal should see at once that no endpoint listens
         )
 
-    def tls(self) -> "TLSConfig | None":
+    def tls(self) -> TLSConfig | None:
         """None: endpoints without https:// use plain text."""
         return _tls_config(self.settings) if self.settings.wants_tls() else _tls_of_own_job(self.settings)
 
-    def tls_context(self) -> "SSLContext":
+    def tls_context(self) -> SSLContext:
         """The TLS context for HTTP requests that do not go through the client."""
         tls = self.tls() or _tls_config(self.settings)
         context = tls.context()
@@ -65,7 +62,7 @@ class CliContext:
         context.set_alpn_protocols(["http/1.1"])
         return context
 
-    def call(self, operation: "Callable[[Client], Coroutine[Any, Any, T]]") -> T:
+    def call[T](self, operation: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
         """Runs a coroutine with a client; returns its result."""
 
         async def run() -> T:
@@ -98,7 +95,7 @@ def write_all(file: BinaryIO, data: bytes) -> None:
         rest = rest[file.write(rest) :]
 
 
-def with_cli_context(command: Callable[Concatenate[CliContext, Parameters], T]) -> Callable[Parameters, T]:
+def with_cli_context[**Parameters, T](command: Callable[Concatenate[CliContext, Parameters], T]) -> Callable[Parameters, T]:
     """Passes a CliContext to a command as its first argument."""
 
     @wraps(command)
@@ -108,7 +105,7 @@ def with_cli_context(command: Callable[Concatenate[CliContext, Parameters], T]) 
     return wrapped
 
 
-def _tls_config(settings: GlobalSettings) -> "TLSConfig":
+def _tls_config(settings: GlobalSettings) -> TLSConfig:
     if bool(settings.cert) != bool(settings.key):
         raise click.UsageError("--cert and --key must be given together")
     from raftkv.client import TLSConfig
@@ -122,7 +119,7 @@ def _tls_config(settings: GlobalSettings) -> "TLSConfig":
 
 
 @cache
-def _tls_of_own_job(settings: GlobalSettings) -> "TLSConfig | None":
+def _tls_of_own_job(settings: GlobalSettings) -> TLSConfig | None:
     """Sends nothing unless this user has run an embedded or adopted job."""
     from raftkv.client.environment import secret_files
     from raftkv.client.transport.endpoint import parse_endpoints

@@ -48,7 +48,7 @@ class Context:
 class Generator(Protocol):
     """Returns operations one after the other."""
 
-    def next(self, context: Context) -> "tuple[Invocation | Wait, Generator] | None":
+    def next(self, context: Context) -> tuple[Invocation | Wait, Generator] | None:
         """Returns the next operation and the generator that follows; None at the end."""
         ...
 

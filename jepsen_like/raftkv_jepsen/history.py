@@ -18,7 +18,7 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Literal, Self, TypeVar
+from typing import Any, Literal, Self
 
 from raftkv_jepsen.errors import HistoryError
 
@@ -27,7 +27,6 @@ EVENT_TYPES = frozenset({"invoke", "ok", "fail", "info", "receive", "fault"})
 LEADER = "leader"
 """The `f` of a `receive` event {"member", "term"}: this member leads from now on. Only the report uses it."""
 Process = int | str
-T = TypeVar("T")
 MAX_DEPTH = 100
 """Of the values in a file. Comparing and hashing values recurses."""
 TOO_DEEP = f"is nested deeper than the limit of {MAX_DEPTH} levels"
@@ -227,7 +226,7 @@ def read_events(text: str, skipped: list[str] | None = None) -> list[Event]:
     return read_json_lines(text, event_from_json, [] if skipped is None else skipped)
 
 
-def read_json_lines(text: str, convert: Callable[[Any, int], T], skipped: list[str]) -> list[T]:
+def read_json_lines[T](text: str, convert: Callable[[Any, int], T], skipped: list[str]) -> list[T]:
     """Converts the value of each line, with the line's number.
 
     A crash of the writer can leave a last line that has no line feed and is not JSON. It is reported in `skipped`.

@@ -74,8 +74,8 @@ class Txn:
     """Applies `success` if all comparisons hold, otherwise `failure`, at one revision."""
 
     compare: tuple[Compare, ...]
-    success: "tuple[Request, ...]"
-    failure: "tuple[Request, ...]"
+    success: tuple[Request, ...]
+    failure: tuple[Request, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -361,7 +361,7 @@ def matches(expected: Response, recorded: Any) -> bool:
 
 def _matches(name: str, expected: Any, recorded: Any) -> bool:
     if name == "responses":
-        return len(expected) == len(recorded) and all(map(matches, expected, recorded))
+        return len(expected) == len(recorded) and all(map(matches, expected, recorded, strict=False))
     return bool(expected == recorded)
 
 

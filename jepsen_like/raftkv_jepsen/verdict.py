@@ -21,7 +21,7 @@ class Validity(StrEnum):
         return {Validity.OK: 0, Validity.VIOLATION: 1, Validity.UNKNOWN: 2}[self]
 
 
-def worst(validities: "list[Validity]") -> Validity:
+def worst(validities: list[Validity]) -> Validity:
     """Returns `violation` if any is, otherwise `unknown` if any is."""
     if Validity.VIOLATION in validities:
         return Validity.VIOLATION

@@ -46,7 +46,7 @@ class Meta(NamedTuple):
         return page.ljust(self.page_size, b"\0")
 
     @classmethod
-    def decode(cls, page: bytes) -> "Meta | None":
+    def decode(cls, page: bytes) -> Meta | None:
         """The meta data of a page; None if it is not a valid meta page."""
         if len(page) < META_BYTES:
             return None

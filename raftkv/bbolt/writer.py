@@ -54,7 +54,7 @@ class Bucket(NamedTuple):
     longest_key: int
 
     @classmethod
-    def of(cls, name: bytes, rows: Iterable[Row]) -> "Bucket":
+    def of(cls, name: bytes, rows: Iterable[Row]) -> Bucket:
         """Returns a bucket whose rows are all in memory. They may have any order."""
         ordered = sorted(rows)
         size = sum(len(key) + len(value) for key, value in ordered)

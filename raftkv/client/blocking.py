@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from random import Random
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Protocol, Self, cast, overload
 
 from google.protobuf.message import DecodeError, Message
 
@@ -31,7 +31,7 @@ from raftkv.client.transport.dispatcher import (
     FirstAttempt,
 )
 from raftkv.client.transport.endpoint import ServerAddress
-from raftkv.client.transport.method import UPDATE, Method, Repeat, Response
+from raftkv.client.transport.method import UPDATE, Method, Repeat
 from raftkv.client.transport.options import Transport
 from raftkv.client.transport.reconnecting_stream import NEEDS_LEADER
 from raftkv.client.transport.retry import FailedAttempts
@@ -77,7 +77,6 @@ else:
     BlockingLiveConfig = deferred("raftkv.client.live_config", "BlockingLiveConfig")
     DirectConnection = deferred("raftkv.client.transport.direct", "DirectConnection")
 
-Result = TypeVar("Result")
 
 CLOCK = SystemClock()
 CONNECT_SHARE = 0.25
@@ -100,7 +99,7 @@ class DirectClient(Client):
         self._report_at = 0.0
         self._closed = False
 
-    async def call(
+    async def call[Response: Message](
         self,
         method: Method[Response],
         request: Message,
@@ -153,7 +152,7 @@ class DirectClient(Client):
 
     def _attempt(
         self,
-        connection: "DirectConnection",
+        connection: DirectConnection,
         attempt: UnaryCall,
         dispatcher: CallDispatcher,
         failures: FailedAttempts,
@@ -175,7 +174,7 @@ class DirectClient(Client):
             self._idle.append(connection)
         return result.body if result.code == Code.OK else error_of(result)
 
-    def _take(self, dispatcher: CallDispatcher, timeout: float) -> "DirectConnection | None":
+    def _take(self, dispatcher: CallDispatcher, timeout: float) -> DirectConnection | None:
         """A connection to the current endpoint; None: the dispatcher has to make this call."""
         target = dispatcher.direct_target()
         if target is None or self._dial_options.grpcio is not None:
@@ -195,7 +194,7 @@ class DirectClient(Client):
 
     def _open(
         self, endpoint: ServerAddress, peer: tuple[int, Any], identity: Metadata, timeout: float
-    ) -> "DirectConnection | None":
+    ) -> DirectConnection | None:
         options = self._dial_options._replace(timeout=min(self._dial_options.timeout, CONNECT_SHARE * max(timeout, 0.0)))
         try:
             connection = DirectConnection(endpoint, peer, options)
@@ -205,7 +204,7 @@ class DirectClient(Client):
         return connection
 
 
-def finish(coroutine: Coroutine[Any, Any, Result]) -> Result:
+def finish[Result](coroutine: Coroutine[Any, Any, Result]) -> Result:
     """Runs a coroutine that never suspends, and returns its result."""
     try:
         coroutine.send(None)
@@ -217,12 +216,8 @@ def finish(coroutine: Coroutine[Any, Any, Result]) -> Result:
 
 # --- the client
 
-P = ParamSpec("P")
-R = TypeVar("R")
-Owner = TypeVar("Owner")
 
-
-def _one_call(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]) -> Callable[Concatenate[Any, P], R]:
+def _one_call[**P, R](method: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]) -> Callable[Concatenate[Any, P], R]:
     """As `blocking`, for a method that only awaits `call`: the calling thread usually makes the call itself (`DirectClient`)."""
 
     def call(client: Any, /, *args: P.args, **options: P.kwargs) -> R:
@@ -237,11 +232,11 @@ class BlockingLeaderOnly(Protocol):
     """The decorator that `BlockingClient.leader_only` returns, for functions and for methods."""
 
     @overload
-    def __call__(self, work: Callable[Concatenate["BlockingLeadership", P], R], /) -> Callable[P, R]: ...
+    def __call__[**P, R](self, work: Callable[Concatenate[BlockingLeadership, P], R], /) -> Callable[P, R]: ...
 
     @overload
-    def __call__(
-        self, work: Callable[Concatenate[Owner, "BlockingLeadership", P], R], /
+    def __call__[Owner, **P, R](
+        self, work: Callable[Concatenate[Owner, BlockingLeadership, P], R], /
     ) -> Callable[Concatenate[Owner, P], R]: ...
 
 
@@ -268,7 +263,7 @@ class BlockingClient(BlockingTwin[Client]):
         keepalive_after: float = 1.0,
         keepalive_timeout: float = 2.0,
         rng: Random | None = None,
-        tracer: "Tracer | None" = None,
+        tracer: Tracer | None = None,
         transport: Transport | None = None,
     ) -> None:
         client = Client(
@@ -318,16 +313,16 @@ class BlockingClient(BlockingTwin[Client]):
         check_function("listener", listener, may_be_coroutine_function=True, called_with=("status",))
         return self._inner.on_connection_change(ThreadedCallback(listener))
 
-    def elect(
+    def elect[R](
         self,
         name: str | bytes,
-        work: Callable[["BlockingLeadership"], R],
+        work: Callable[[BlockingLeadership], R],
         *,
         value: Data = b"",
         ttl: float = DEFAULT_TTL_S,
         disconnect_grace: float | None = None,
         on_lost: Callable[[LostError], object] | None = None,
-        healthy: "Healthy | None" = None,
+        healthy: Healthy | None = None,
         stop_timeout: float | None = None,
     ) -> R:
         """Runs `work` while this process leads the election `name`, and returns its result; see `BlockingElection.run`."""
@@ -343,13 +338,13 @@ class BlockingClient(BlockingTwin[Client]):
         ttl: float = DEFAULT_TTL_S,
         disconnect_grace: float | None = None,
         on_lost: Callable[[LostError], object] | None = None,
-        healthy: "Healthy | None" = None,
+        healthy: Healthy | None = None,
         stop_timeout: float | None = None,
     ) -> BlockingLeaderOnly:
         """Decorates a function or method: a call waits until this process leads, then runs it; see `BlockingElection.only`."""
         election = self.election(name, ttl=ttl, disconnect_grace=disconnect_grace, stop_timeout=stop_timeout)
 
-        def decorate(work: Callable[..., R]) -> Callable[..., R]:
+        def decorate[R](work: Callable[..., R]) -> Callable[..., R]:
             return election.only(work, value, on_lost=on_lost, healthy=healthy)
 
         return cast("BlockingLeaderOnly", decorate)
@@ -361,11 +356,11 @@ class BlockingClient(BlockingTwin[Client]):
         value: Data = b"",
         ttl: float = DEFAULT_TTL_S,
         disconnect_grace: float | None = None,
-        on_started_leading: Callable[["BlockingLeadership"], object] | None = None,
+        on_started_leading: Callable[[BlockingLeadership], object] | None = None,
         on_stopped_leading: Callable[[], object] | None = None,
-        healthy: "Healthy | None" = None,
+        healthy: Healthy | None = None,
         stop_timeout: float | None = None,
-    ) -> "BlockingElector":
+    ) -> BlockingElector:
         """A candidate that campaigns in the background; see `Client.elector`.
 
         A thread cannot be cancelled, so an `on_started_leading` that runs for the whole term must return when `leadership.ended`

@@ -11,10 +11,10 @@ and the `try` that undoes it, or before the `try` of `__exit__`.
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from raftkv.client import threads
-from raftkv.client.blocking_methods import BlockingTwin, Inner, blocking, closing, direct, on_loop
+from raftkv.client.blocking_methods import BlockingTwin, blocking, closing, direct, on_loop
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.client.loop_thread import ThreadedCallback, Undo, close_on_loop, run_on_loop, start_on_loop
 from raftkv.recipes.acquisition import Acquirable
@@ -24,10 +24,6 @@ from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.signal import Signal
 from raftkv.recipes.waiters import WaitingFor
 from raftkv.recipes.work import Block
-
-Result = TypeVar("Result")
-AnyHeld = TypeVar("AnyHeld", bound=Held)
-Twin = TypeVar("Twin", bound="BlockingHeld")
 
 
 def thread_block() -> Block:
@@ -51,10 +47,10 @@ def abandon(held: Held, block: Block | None = None) -> None:
     start_on_loop(release)
 
 
-class BlockingRecipe(BlockingTwin[Inner]):
+class BlockingRecipe[Inner](BlockingTwin[Inner]):
     """Base of the blocking recipes."""
 
-    def _run(self, work: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None) -> Result:
+    def _run[Result](self, work: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None) -> Result:
         HELD_LEASES.handle_signals()  # before the wait: a client that waits for a lock already has a lease
         return run_on_loop(work, undo)
 
@@ -209,7 +205,7 @@ class BlockingHeld(BlockingRecipe[Held]):
     _release_after_work = closing(Held._release_after_work)
 
 
-class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, Twin]):
+class BlockingAcquirable[AnyHeld: Held, Twin: "BlockingHeld"](BlockingRecipe[Acquirable[AnyHeld]]):
     """A lock, or something that is used like one: `with lock:`, or `lock.acquire()` and `lock.release()`. The owner is the
     thread, or the request that a thread of a web framework's pool works for.
 

@@ -14,21 +14,14 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from functools import update_wrapper
 from inspect import signature
 from types import TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Self
 
 from raftkv.client import forked
 from raftkv.client.loop_thread import close_on_loop, run_on_loop, start_on_loop
 from raftkv.errors import InheritedError
 
-P = ParamSpec("P")
-R = TypeVar("R")
-T = TypeVar("T")
-Made = TypeVar("Made")
-Wrapped = TypeVar("Wrapped")
-Inner = TypeVar("Inner")
 
-
-class BlockingTwin(Generic[Inner]):
+class BlockingTwin[Inner]:
     """The blocking version of an asyncio object: wraps it, and runs its coroutines on the client's thread."""
 
     _closing = False
@@ -41,7 +34,7 @@ class BlockingTwin(Generic[Inner]):
         """`<BlockingLock 'x' ttl=10s>` for `<Lock 'x' ttl=10s>`."""
         return repr(self._inner).replace("<", "<Blocking", 1)
 
-    def _run(self, work: Coroutine[Any, Any, R]) -> R:
+    def _run[R](self, work: Coroutine[Any, Any, R]) -> R:
         return run_on_loop(work)
 
     def _on_closing(self) -> None:
@@ -58,7 +51,7 @@ class BlockingTwin(Generic[Inner]):
         start_on_loop(work)
 
 
-class BlockingBlock(BlockingTwin[Inner], ABC):
+class BlockingBlock[Inner](BlockingTwin[Inner], ABC):
     """Opens at the start of a `with` block, and closes at its end."""
 
     @abstractmethod
@@ -82,7 +75,7 @@ class BlockingBlock(BlockingTwin[Inner], ABC):
             raise
 
 
-def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]) -> Callable[Concatenate[Any, P], R]:
+def blocking[**P, R](method: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]) -> Callable[Concatenate[Any, P], R]:
     """The method that runs the coroutine function `method` of the inner object and returns its result."""
 
     def call(twin: Any, /, *args: P.args, **options: P.kwargs) -> R:
@@ -92,7 +85,7 @@ def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]) -> C
     return documented(call, method)
 
 
-def shielded(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]) -> Callable[Concatenate[Any, P], R]:
+def shielded[**P, R](method: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]) -> Callable[Concatenate[Any, P], R]:
     """As `blocking`, for methods that end a hold: they continue in the background if the caller is interrupted."""
 
     def call(twin: Any, /, *args: P.args, **options: P.kwargs) -> R:
@@ -102,7 +95,9 @@ def shielded(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]) -> C
     return documented(call, method)
 
 
-def closing(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, None] | None]) -> Callable[Concatenate[Any, P], None]:
+def closing[**P](
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, None] | None],
+) -> Callable[Concatenate[Any, P], None]:
     """As `blocking` or `on_loop`, for methods that close or release the inner object. A destructor may call them at any time."""
 
     def call(twin: Any, /, *args: P.args, **options: P.kwargs) -> None:
@@ -117,7 +112,7 @@ def closing(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, None] | No
     return documented(call, method)
 
 
-def on_loop(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:
+def on_loop[**P, R](method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:
     """The method that calls the plain function `method` of the inner object on the client's thread, because it is not
     thread-safe.
     """
@@ -133,7 +128,7 @@ def on_loop(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[An
     return documented(call, method)
 
 
-def direct(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:
+def direct[**P, R](method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:
     """The method that calls the thread-safe function `method` of the inner object on the calling thread."""
 
     def call(twin: Any, /, *args: P.args, **options: P.kwargs) -> R:
@@ -143,7 +138,7 @@ def direct(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any
     return documented(call, method)
 
 
-def wrapping(
+def wrapping[**P, Made, Wrapped](
     method: Callable[Concatenate[Any, P], Made], wrap: Callable[[Made], Wrapped]
 ) -> Callable[Concatenate[Any, P], Wrapped]:
     """The method that returns `wrap` of what `method` of the inner object returns."""
@@ -162,14 +157,14 @@ def _bound(method: Callable[..., object], twin: Any) -> Any:
     return getattr(twin._inner, method.__name__)
 
 
-def documented(call: Callable[P, R], method: Callable[..., object]) -> Callable[P, R]:
+def documented[**P, R](call: Callable[P, R], method: Callable[..., object]) -> Callable[P, R]:
     """`call` with the name, arguments and documentation of `method`, without `async` and `await`."""
     update_wrapper(call, method, updated=())  # its attributes may mark it as a coroutine function
     call.__doc__ = (method.__doc__ or "").replace("async ", "").replace("await ", "")
     return call
 
 
-def blocking_iterator(source: AsyncIterator[T]) -> Iterator[T]:
+def blocking_iterator[T](source: AsyncIterator[T]) -> Iterator[T]:
     """Iterates over `source` and waits for each element. Closes it when the iteration ends, even before the last element."""
     generation = forked.generation()
     forked.keep_in_child(source)
@@ -186,7 +181,7 @@ def blocking_iterator(source: AsyncIterator[T]) -> Iterator[T]:
             run_on_loop(_close(source))
 
 
-async def _next(source: AsyncIterator[T]) -> T:
+async def _next[T](source: AsyncIterator[T]) -> T:
     return await anext(source)
 
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial, wraps
 from types import TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+from typing import Any, Concatenate, Self, overload
 
 from raftkv.client import forked
 from raftkv.client.blocking_holds import BlockingAcquirable, BlockingHeld, BlockingRecipe, abandon, thread_block
@@ -33,11 +33,6 @@ from raftkv.recipes.states import Diff
 from raftkv.recipes.waiters import within
 from raftkv.recipes.work import Block
 
-P = ParamSpec("P")
-Result = TypeVar("Result")
-Element = TypeVar("Element")
-Owner = TypeVar("Owner")
-
 
 def off_loop(healthy: Healthy | None) -> HealthCheck | None:
     """The check, such that a coroutine runs on an event loop of its own. On that of the client it could delay the renewals."""
@@ -52,10 +47,10 @@ def off_loop(healthy: Healthy | None) -> HealthCheck | None:
     return options if isinstance(options.check, Watchdog) else replace(options, check=check)
 
 
-class BlockingStream(BlockingRecipe[AsyncGenerator[Element, None]], Generic[Element]):
+class BlockingStream[Element](BlockingRecipe[AsyncGenerator[Element]]):
     """Iterates with `for`, or with `next` and a timeout. `with` closes it at the end of the block."""
 
-    def __init__(self, inner: AsyncGenerator[Element, None]) -> None:
+    def __init__(self, inner: AsyncGenerator[Element]) -> None:
         super().__init__(inner)
         self._pending: asyncio.Task[list[Element]] | None = None
         """The request for the next element. After a timeout the next call continues to wait for it."""
@@ -387,7 +382,7 @@ class BlockingElection(BlockingRecipe[Election]):
         """Iterates over the leaders from the current one on, and over the values that they proclaim, in order."""
         return BlockingStream(self._inner.observe())
 
-    def run(
+    def run[Result](
         self,
         work: Callable[[BlockingLeadership], Result],
         value: bytes | str = b"",
@@ -428,7 +423,7 @@ class BlockingElection(BlockingRecipe[Election]):
                 time.sleep(RETRY_INTERVAL_S)
 
     @overload
-    def only(
+    def only[**P, Result](
         self,
         work: Callable[Concatenate[BlockingLeadership, P], Result],
         value: bytes | str = b"",
@@ -438,7 +433,7 @@ class BlockingElection(BlockingRecipe[Election]):
     ) -> Callable[P, Result]: ...
 
     @overload
-    def only(
+    def only[Owner, **P, Result](
         self,
         work: Callable[Concatenate[Owner, BlockingLeadership, P], Result],
         value: bytes | str = b"",
@@ -447,7 +442,7 @@ class BlockingElection(BlockingRecipe[Election]):
         healthy: Healthy | None = None,
     ) -> Callable[Concatenate[Owner, P], Result]: ...
 
-    def only(
+    def only[Result](
         self,
         work: Callable[..., Result],
         value: bytes | str = b"",

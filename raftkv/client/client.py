@@ -26,7 +26,7 @@ from raftkv.client.transport.credentials import Credentials, ReloadingTLS, TLSCo
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.client.transport.endpoint import ServerAddress, parse_endpoint, parse_endpoints
 from raftkv.client.transport.http2 import Http2Channel, resolve
-from raftkv.client.transport.method import ALARM, LEASE_REVOKE, MEMBER_LIST, STATUS, Method, Response
+from raftkv.client.transport.method import ALARM, LEASE_REVOKE, MEMBER_LIST, STATUS, Method
 from raftkv.client.transport.options import DialOptions, Transport, parse_transport
 from raftkv.client.transport.ping import ConnectionOptions
 from raftkv.client.transport.retry import CLIENT_ID_BYTES
@@ -105,7 +105,7 @@ class Client(
         keepalive_after: float = 1.0,
         keepalive_timeout: float = 2.0,
         rng: Random | None = None,
-        tracer: "Tracer | None" = None,
+        tracer: Tracer | None = None,
         transport: Transport | None = None,
         open_channel: Callable[[ServerAddress], Channel] | None = None,
     ) -> None:
@@ -153,7 +153,7 @@ class Client(
         """At most one, by its endpoint: for `job()` in an adopted launch."""
         self._spans = None if tracer is None else _spans_of(tracer)
 
-    def _client_of_job(self, place: "Place | None") -> "Client":
+    def _client_of_job(self, place: Place | None) -> Client:
         member = load("raftkv.client.jobs.worker").adopted_member(place)
         if member is None or self._closed or self.endpoints == (member.endpoints,):
             return self
@@ -289,7 +289,7 @@ class Client(
         return await self.call(ALARM, rpc.AlarmRequest(action=rpc.AlarmRequest.GET), timeout=timeout)
 
     async def alarm_disarm(
-        self, member_id: int = 0, *, alarm: "rpc.AlarmType | None" = None, timeout: float | None = None
+        self, member_id: int = 0, *, alarm: rpc.AlarmType | None = None, timeout: float | None = None
     ) -> list[rpc.AlarmMember]:
         """Disarms the alarms of one member (0: all members) and one type (None: all types), and returns them."""
         raised = (await self.alarms(timeout=timeout)).alarms
@@ -299,7 +299,7 @@ class Client(
             await self.call(ALARM, request, timeout=timeout)
         return chosen
 
-    async def call(
+    async def call[Response: Message](
         self,
         method: Method[Response],
         request: Message,
@@ -398,7 +398,7 @@ class Client(
         return Http2Channel(endpoint, self._dial_options)
 
 
-def _spans_of(tracer: "Tracer") -> "CallSpans":
+def _spans_of(tracer: Tracer) -> CallSpans:
     """Loads the module on use, because it needs OpenTelemetry, an optional dependency."""
     spans: CallSpans = load("raftkv.client.transport.spans").CallSpans(tracer)
     return spans

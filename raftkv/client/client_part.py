@@ -9,7 +9,7 @@ from google.protobuf.message import Message
 
 from raftkv.client.transport.channel import Metadata, StreamCall, error_of
 from raftkv.client.transport.dispatcher import CallDispatcher
-from raftkv.client.transport.method import Method, Response
+from raftkv.client.transport.method import Method
 from raftkv.errors import DeadlineExceededError
 from raftkv.recipes.sessions import Sessions
 
@@ -25,7 +25,7 @@ class ClientPart(ABC):
         """Revokes leases over new connections, when the process exits."""
 
     @abstractmethod
-    async def call(
+    async def call[Response: Message](
         self,
         method: Method[Response],
         request: Message,
@@ -42,7 +42,7 @@ class ClientPart(ABC):
 
     async def _responses(
         self, path: str, request: Message, metadata: Metadata = (), *, timeout: float = inf
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Yields the encoded responses of a server-streaming method. Waits for each at most `timeout` seconds.
 
         Raises DeadlineExceededError, and the error that ends the stream.

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from inspect import isawaitable
 from math import inf, isfinite
 from types import TracebackType
-from typing import Generic, Literal, Self, TypeVar
+from typing import Literal, Self
 
 from raftkv.client import forked, threads
 from raftkv.client.blocking_methods import BlockingTwin
@@ -37,7 +37,6 @@ RETRY_INTERVAL_S = 1.0
 """Pause before the next campaign after an error."""
 POLLERS_WAIT_S = 10.0
 """How long `stop` waits for pollers, unless the program has set a longer `stop_timeout`."""
-Term = TypeVar("Term", Leadership, BlockingLeadership)
 _LOG = ClientLogger("elector", quiet=False)
 
 
@@ -56,7 +55,7 @@ class ElectorStatus:
         return self.state == "leader"
 
 
-class _Working(Generic[Term]):
+class _Working[Term: (Leadership, BlockingLeadership)]:
     """The block of `Elector.working`. A `contextmanager` would also be a decorator, whose function would run on standby."""
 
     def __init__(self, current: Callable[[], Term | None]) -> None:
@@ -202,7 +201,7 @@ class Elector:
             async with within(seconds, lambda: f"the elector of {self.name} has not stopped"):
                 await self._wait_for(campaign, has_timeout=seconds is not None)
 
-    async def _wait_for(self, campaign: "asyncio.Task[None]", *, has_timeout: bool) -> None:
+    async def _wait_for(self, campaign: asyncio.Task[None], *, has_timeout: bool) -> None:
         """A poller may be an idle thread of a web server, for which a program must not wait forever before it closes the client."""
         term = self._leadership
         if term is None:
@@ -217,7 +216,7 @@ class Elector:
         await term._work.wait(campaign, except_for=self._pollers.block)
         term._log_wait()
 
-    async def _begin_stop(self) -> "asyncio.Task[None] | None":
+    async def _begin_stop(self) -> asyncio.Task[None] | None:
         self._stopping = True
         if self._campaign is None or not self._running:
             return None
@@ -346,7 +345,7 @@ async def _call(callback: Callable[..., object] | None, *args: object) -> None:
         await result
 
 
-async def _finished(task: "asyncio.Task[None]") -> None:
+async def _finished(task: asyncio.Task[None]) -> None:
     """Waits for a task. A cancellation takes effect only after that."""
     try:
         await asyncio.wait([task])

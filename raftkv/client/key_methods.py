@@ -262,7 +262,7 @@ class KeyMethods(ClientPart):
             await self.range("health", keys_only=True, timeout=timeout)
         except PermissionDeniedError:
             return True  # this, too, is a response of the leader
-        except (ArgumentError, ClientClosedError):
+        except ArgumentError, ClientClosedError:
             raise
         except RaftKVError:
             return False

@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import partial
 from math import isinf
 from types import TracebackType
-from typing import Any, Literal, Self, TypeVar
+from typing import Any, Literal, Self
 
 from raftkv.client.client_part import ClientPart
 from raftkv.client.exit_handlers import HELD_LEASES, REVOKE_TIMEOUT_S
@@ -44,7 +44,6 @@ from raftkv.recipes.session import EXITING, INHERITED, LOOP_ENDED, REVOKED_AT_EX
 from raftkv.recipes.signal import call_back, subscribe
 
 Observer = Callable[[LeaseState], object]
-Result = TypeVar("Result")
 _LOG = ClientLogger("lease")
 
 
@@ -80,7 +79,7 @@ class HeldLease:
 
     def __init__(
         self,
-        calls: "LeaseMethods",
+        calls: LeaseMethods,
         session: Callable[[], CallDispatcher],
         *,
         ttl: int,
@@ -404,7 +403,7 @@ class LeaseMethods(ClientPart):
             raise DeadlineExceededError(f"no response to a keepalive within {seconds:g} s{because}") from None
 
 
-async def _despite_cancellation(work: Coroutine[Any, Any, Result]) -> Result:
+async def _despite_cancellation[Result](work: Coroutine[Any, Any, Result]) -> Result:
     """Runs `work`. A cancelled caller waits for it for another REVOKE_TIMEOUT_S."""
     task = asyncio.get_running_loop().create_task(work)
     try:

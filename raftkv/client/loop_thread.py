@@ -17,7 +17,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import Any
 
 from raftkv.client import forked, threads
 from raftkv.client.event_loop import OwnLoop
@@ -25,8 +25,7 @@ from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.errors import ClientClosedError, RaftKVError
 from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD
 
-Result = TypeVar("Result")
-Undo = Callable[[Result], Coroutine[Any, Any, object]]
+type Undo[Result] = Callable[[Result], Coroutine[Any, Any, object]]
 Shield = Callable[[], object]
 THREAD_NAME = "raftkv-client"
 
@@ -57,7 +56,7 @@ class LoopThread:
             raise created[0]
         self._loop = created[0]
 
-    def run(
+    def run[Result](
         self, coroutine: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None, *, shield: Shield | None = None
     ) -> Result:
         """Runs the coroutine on the event loop and returns its result. If the wait is interrupted, the coroutine is cancelled.
@@ -125,7 +124,7 @@ class LoopThread:
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(start)
 
-    def _cancel(self, task: asyncio.Task[Result], undo: Undo[Result] | None) -> None:
+    def _cancel[Result](self, task: asyncio.Task[Result], undo: Undo[Result] | None) -> None:
         if not task.cancel() and not task.cancelled() and task.exception() is None and undo is not None:
             self.run_or_start(undo(task.result()))
 
@@ -263,7 +262,9 @@ def loop_thread() -> LoopThread:
     return _HOLDER.get()
 
 
-def run_on_loop(work: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None, *, shield: Shield | None = None) -> Result:
+def run_on_loop[Result](
+    work: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None, *, shield: Shield | None = None
+) -> Result:
     """Runs the coroutine on the LoopThread of this process and returns its result; see `LoopThread.run`."""
     try:
         thread = loop_thread()
@@ -298,11 +299,10 @@ def start_on_loop(work: Callable[[], Coroutine[Any, Any, object]]) -> None:
 
 # --- callbacks
 
-P = ParamSpec("P")
 _LOG = logging.getLogger(__name__)
 
 
-class ThreadedCallback(Generic[P]):
+class ThreadedCallback[**P]:
     """Runs a callback on a thread of its own, so that it may block and call the client.
 
     On the client's thread it would delay all renewals and responses. Calls of one callback stay in order; different callbacks run

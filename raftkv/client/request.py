@@ -17,7 +17,7 @@ every key in it.
 
 from collections.abc import Callable, Iterable
 from functools import wraps
-from typing import ClassVar, Literal, ParamSpec
+from typing import ClassVar, Literal
 
 from raftkv.errors import ArgumentError
 from raftkv.pb import rpc
@@ -186,8 +186,6 @@ def watch_request(
 
 # --- transactions
 
-P = ParamSpec("P")
-
 
 class _Comparison:
     """An attribute of a key. Each comparison operator returns the message of the API."""
@@ -282,7 +280,7 @@ def _is_read_operation(operation: rpc.RequestOp) -> bool:
     return kind == "request_range" or (kind == "request_txn" and is_read(operation.request_txn))
 
 
-def _operation(field: str, build: Callable[P, object]) -> Callable[P, rpc.RequestOp]:
+def _operation[**P](field: str, build: Callable[P, object]) -> Callable[P, rpc.RequestOp]:
     """Turns the builder of a request into the builder of a transaction's operation."""
 
     @wraps(build)

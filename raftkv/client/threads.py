@@ -56,7 +56,7 @@ def reset_in_child() -> None:
     _NAMES.clear()
 
 
-def start(work: Callable[[], object], name: str) -> "Event":
+def start(work: Callable[[], object], name: str) -> Event:
     """Runs `work` in a daemon thread of the operating system. Returns an event for its end. Raises RuntimeError at exit."""
     ended = Event()
 

@@ -48,7 +48,7 @@ def read(path: str, job: str) -> CheckpointList:
         return CheckpointList(job)
     except OSError as error:
         raise ConfigError(f"cannot read the list of checkpoints {path}: {error.strerror}") from None
-    except (ValueError, KeyError, TypeError, ParseError):
+    except ValueError, KeyError, TypeError, ParseError:
         raise ConfigError(f"{path} is not a list of checkpoints: restore it, or delete it to start without the list") from None
     if later:
         raise ConfigError(f"{path} was written by a later version of raftkv")

@@ -115,7 +115,7 @@ def is_locked(path: Path) -> bool:
     return False
 
 
-def start_keeper(settings: EmbedSettings, endpoint: str) -> "subprocess.Popen[bytes] | None":
+def start_keeper(settings: EmbedSettings, endpoint: str) -> subprocess.Popen[bytes] | None:
     """Returns None if the member has a keeper. The caller holds the lock of `Folder.use`."""
     folder = Folder(settings.folder(endpoint))
     if (held := lock(folder.keeper)) is None:

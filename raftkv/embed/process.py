@@ -101,7 +101,7 @@ class Process:
         threading.Thread(target=self._spawn_and_wait, args=(started,), name=self.name, daemon=True).start()
         self._popen = started.result()
 
-    def _spawn_and_wait(self, started: "Future[subprocess.Popen[bytes]]") -> None:
+    def _spawn_and_wait(self, started: Future[subprocess.Popen[bytes]]) -> None:
         """The kernel kills the process when the thread that started it ends (PR_SET_PDEATHSIG), so this one lasts as long."""
         try:
             started.set_result(self._spawn())
@@ -110,7 +110,7 @@ class Process:
         else:
             started.result().wait()
 
-    def _spawn(self) -> "subprocess.Popen[bytes]":
+    def _spawn(self) -> subprocess.Popen[bytes]:
         with self.log.open("ab") as log:
             return subprocess.Popen(  # noqa: S603  (the caller's own command)
                 self.command,

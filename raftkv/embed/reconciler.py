@@ -76,7 +76,7 @@ class Reconciler:
                     self._say(
                         f"authentication is on: if `raftkv member list` shows {retired}, run `raftkv member remove ID` as root"
                     )
-            except (RaftKVError, OSError):  # the member is starting, or the change is not possible yet
+            except RaftKVError, OSError:  # the member is starting, or the change is not possible yet
                 self._no_quorum_since = None
             self._due_at = CLOCK.now() + pause_s
 

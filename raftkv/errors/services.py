@@ -118,7 +118,7 @@ class AppliedResponseTooLargeError(AnswerNotKeptError):
     START: ClassVar[str] = "raftkv: request was applied, but its response is larger than --max-response-bytes: "
 
     @classmethod
-    def at(cls, revision: int, succeeded: bool | None) -> "AppliedResponseTooLargeError":  # noqa: FBT001 (a value, no option)
+    def at(cls, revision: int, succeeded: bool | None) -> AppliedResponseTooLargeError:  # noqa: FBT001 (a value, no option)
         """The error for a write that has made this revision."""
         branch = "" if succeeded is None else f", succeeded {str(succeeded).lower()}"
         return cls(f"{cls.START}revision {revision}{branch}").with_outcome(revision, succeeded=succeeded is not False)

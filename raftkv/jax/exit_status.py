@@ -17,7 +17,7 @@ from typing import Any, NoReturn
 class _RecordedExit(SystemExit):
     """The interpreter reads `code` without a frame, which a program that catches the exception cannot do."""
 
-    final: "_RecordedExit | None" = None
+    final: _RecordedExit | None = None
 
     def __getattribute__(self, name: str) -> Any:
         frame = inspect.currentframe()

@@ -74,7 +74,7 @@ def _uninterrupted(*functions: "Callable[[], Any]") -> "list[Any]":
     steps = [_deferred(each) for each in functions]
     if sys.version_info >= (3, 12):
         return list(map(next, steps))
-    results: list[Any] = []
+    results: list[Any] = []  # type: ignore[unreachable]
     by_earlier_state = {True: _deferred(enable), False: _deferred(disable)}
     restore = map(next, map(by_earlier_state.__getitem__, results))  # by the first result, which is that of `isenabled`
     try:

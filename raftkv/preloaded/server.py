@@ -121,7 +121,7 @@ def worker_behind(pid: int) -> int:
     """For the agent: the process id of the worker if `pid` is a proxy, otherwise `pid`. A proxy forwards signals to a whole group."""
     try:
         return int(str((Path(os.environ[ADDRESS]).parent / str(pid)).readlink()))
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return pid
 
 
@@ -256,7 +256,7 @@ class Server:
         """Returns the program in the new process."""
         try:
             program, output = _received(proxy)
-        except (OSError, ValueError):  # the proxy was killed
+        except OSError, ValueError:  # the proxy was killed
             proxy.close()
             return None
         pid = os.fork()
@@ -288,7 +288,7 @@ def _received(proxy: socket.socket) -> tuple[Program, list[int]]:
     try:
         with proxy.makefile("rb") as lines:
             return Program(**json.loads(lines.readline())), output
-    except (OSError, ValueError):
+    except OSError, ValueError:
         for descriptor in output:
             os.close(descriptor)
         raise

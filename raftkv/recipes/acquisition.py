@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from types import TracebackType
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from raftkv.errors import LostError, NotAcquiredError, RequestError, SessionExpiredError
 from raftkv.recipes import arguments, key_names
@@ -42,8 +42,6 @@ from raftkv.recipes.waiters import (
     within,
 )
 from raftkv.recipes.work import Block
-
-AnyHeld = TypeVar("AnyHeld", bound=Held)
 
 REFUSED_PAUSE_S = 3.0
 """Between the attempts of a waiter that cannot watch. It may begin its turn this much later."""
@@ -96,7 +94,7 @@ async def take_turn(
 async def _wait_for_turn(
     session: Session,
     name: str,
-    entering: "asyncio.Task[EnterResult]",
+    entering: asyncio.Task[EnterResult],
     ahead: Waiters,
     other_kind: OtherKind,
     *,
@@ -134,7 +132,7 @@ async def _wait_after_refusal(session: Session, name: str, ahead: Waiters, place
             trouble.report(error)
 
 
-async def delete_after(putting: "asyncio.Task[Any]", session: Session, *keys: bytes) -> None:
+async def delete_after(putting: asyncio.Task[Any], session: Session, *keys: bytes) -> None:
     """Waits until a task that puts the last of `keys` has ended, then deletes them all. Only for keys that no other caller uses."""
     await asyncio.wait([putting])
     failure = None if putting.cancelled() else putting.exception()
@@ -148,7 +146,7 @@ async def delete_after(putting: "asyncio.Task[Any]", session: Session, *keys: by
                 await session.give_up_key(key, attempt)
 
 
-class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
+class Acquirable[AnyHeld: Held](Cancellable, ABC):
     """Something that can be acquired and held. It can be acquired again, and by several tasks.
 
     `waiting_for` may be set to a function, which is called with the key (bytes) of the client that this one waits for, and again

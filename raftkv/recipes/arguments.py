@@ -15,7 +15,7 @@ from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from math import ceil, isfinite
 from numbers import Real
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from raftkv.errors import ArgumentError
 from raftkv.pb import rpc
@@ -29,8 +29,6 @@ RETRY_DELAY_S = 1.0
 """The pause after the first failed attempt at an item of a queue. It doubles with each further failure."""
 _OUTSIDE_OF_TERM = "whose body would not run during the term: pass a function that runs it to its end"
 _FRAMES: dict[type, str] = {GeneratorType: "gi_frame", AsyncGeneratorType: "ag_frame", CoroutineType: "cr_frame"}
-
-Result = TypeVar("Result")
 
 
 class HasLease(Protocol):
@@ -163,7 +161,7 @@ def check_not_generator(name: str, work: object) -> None:
         raise ArgumentError(f"{name} is a generator function, {_OUTSIDE_OF_TERM}")
 
 
-def finished(result: Result, leadership: object) -> Result:
+def finished[Result](result: Result, leadership: object) -> Result:
     """The result of a leader's work. Raises ArgumentError if that is the work itself, as from a decorated generator function."""
     body = getattr(result, "gen", result) if type(result).__module__ == "contextlib" else result
     attribute = _FRAMES.get(type(body))

@@ -14,7 +14,7 @@ CALLING_THREAD: ContextVar[int | None] = ContextVar("raftkv_calling_thread", def
 """The thread for which the blocking client makes the current call."""
 ANY_THREAD = -1
 """As the caller: gevent's hub, which can wait for no block. As the thread of a block: any release ends the block."""
-_REQUEST: ContextVar["ThreadOwner | None"] = ContextVar("raftkv_work", default=None)
+_REQUEST: ContextVar[ThreadOwner | None] = ContextVar("raftkv_work", default=None)
 _LOCAL = threading.local()
 
 

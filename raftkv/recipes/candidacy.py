@@ -68,7 +68,7 @@ async def current(store: UnaryKV, prefix: bytes) -> ObservedLeader:
     return ObservedLeader(header, leader)
 
 
-async def observe(store: KV, prefix: bytes, *, first: UnaryKV | None = None) -> AsyncGenerator[ObservedLeader, None]:
+async def observe(store: KV, prefix: bytes, *, first: UnaryKV | None = None) -> AsyncGenerator[ObservedLeader]:
     """Yields every leader and every value that it proclaims, in order, from the current one on. Close it after use.
 
     `first`: used for the first read instead of `store`.
@@ -100,7 +100,7 @@ async def observe(store: KV, prefix: bytes, *, first: UnaryKV | None = None) -> 
             revision = 0
 
 
-async def _proclaimed(store: KV, key: bytes, revision: int) -> AsyncGenerator[ObservedLeader, None]:
+async def _proclaimed(store: KV, key: bytes, revision: int) -> AsyncGenerator[ObservedLeader]:
     """Yields the values that a leader proclaims after `revision`, and at the end its deleted key."""
     request = rpc.WatchCreateRequest(key=key, start_revision=revision + 1)
     async with aclosing(store.watch(request)) as responses:

@@ -199,7 +199,7 @@ class PartyObserver(_Repeating):
         """Stops following the members; the list stays. Idempotent."""
         await self._stop()
 
-    async def diffs(self, *, identity: Callable[[Member], Hashable] | None = None) -> AsyncGenerator[Diff[Member], None]:
+    async def diffs(self, *, identity: Callable[[Member], Hashable] | None = None) -> AsyncGenerator[Diff[Member]]:
         """Yields the members that were added, changed and removed since the last result, until the observer is closed.
 
         In the first result, all members are added. It waits while the observer is `stale`. Close it after use (`contextlib.aclosing`).

@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from contextvars import ContextVar
 from inspect import isawaitable
-from typing import NamedTuple, Self, TypeVar
+from typing import NamedTuple, Self
 
 from raftkv.errors import HeldAlreadyError, LostError, NoElectedLeaderError, NotElectedError
 from raftkv.recipes import arguments, candidacy
@@ -30,10 +30,9 @@ from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.signal import call_back
 from raftkv.recipes.waiters import Position, WaitingFor
 
-Result = TypeVar("Result")
 READS_PER_TXN = 64
 """Servers allow 128 operations by default."""
-CALLBACK_TERM: ContextVar["Leadership | None"] = ContextVar("raftkv_callback_term", default=None)
+CALLBACK_TERM: ContextVar[Leadership | None] = ContextVar("raftkv_callback_term", default=None)
 """The term for which a blocking elector runs the current callback."""
 
 
@@ -208,7 +207,7 @@ class Election(Cancellable):
         """The leader, and then the other candidates in their order, each with its host, its process and since when."""
         return await self.campaign().contenders()
 
-    async def observe(self) -> AsyncGenerator[Leader, None]:
+    async def observe(self) -> AsyncGenerator[Leader]:
         """Yields the leaders from the current one on, and the values that they proclaim, in order. Close it after use
         (`contextlib.aclosing`).
         """
@@ -217,7 +216,7 @@ class Election(Cancellable):
             async for observed in leaders:
                 yield _leader(observed)
 
-    async def run(
+    async def run[Result](
         self,
         work: Callable[[Leadership], Awaitable[Result]],
         value: bytes | str = b"",

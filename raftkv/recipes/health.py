@@ -15,7 +15,6 @@ from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from inspect import isawaitable, iscoroutinefunction
 from math import inf
-from typing import TypeVar
 from weakref import ref
 
 from raftkv.clock import SystemClock
@@ -30,11 +29,9 @@ CHECKS_PER_TTL = 4
 """With three failures, this notices a check that hangs within one TTL."""
 MAX_PENDING_CHECKS = 8
 """Bounds the threads and tasks of checks that hang and cannot be cancelled."""
-_WORKED_S: ContextVar[Callable[["Watchdog"], float]] = ContextVar("raftkv_worked_s", default=lambda _: inf)
+_WORKED_S: ContextVar[Callable[[Watchdog], float]] = ContextVar("raftkv_worked_s", default=lambda _: inf)
 """During a check: returns for how long the work has been able to feed a watchdog."""
 _LOG = ClientLogger("health", quiet=False)
-
-AnyHeld = TypeVar("AnyHeld", bound=Held)
 
 
 @dataclass(frozen=True)
@@ -116,7 +113,9 @@ class Health:
         self._pending: set[object] = set()
         self.unhealthy = False
 
-    async def acquire(self, acquire: Callable[[], Awaitable[AnyHeld]], session: Session, *, wait: bool) -> AnyHeld | None:
+    async def acquire[AnyHeld: Held](
+        self, acquire: Callable[[], Awaitable[AnyHeld]], session: Session, *, wait: bool
+    ) -> AnyHeld | None:
         """Calls `acquire` while the checks pass, and then checks its holder. None: it is unhealthy, and `wait` is false."""
         while True:
             if await self._passes() and (held := await self._campaign(acquire, session)) is not None:
@@ -130,7 +129,7 @@ class Health:
         """Runs the checks until the hold ends, and makes it hand over if they fail."""
         held._hand_over_after(partial(self._until_failed, self._failures, holds=True), self.stop_timeout_s)
 
-    async def _campaign(self, acquire: Callable[[], Awaitable[AnyHeld]], session: Session) -> AnyHeld | None:
+    async def _campaign[AnyHeld: Held](self, acquire: Callable[[], Awaitable[AnyHeld]], session: Session) -> AnyHeld | None:
         scope = asyncio.timeout(None)
 
         async def withdraw() -> None:

@@ -126,7 +126,7 @@ async def find(reader: Reader, prefix: bytes, *, max_keys: float = inf) -> tuple
     return [recipe for name in sorted(counts.by_prefix) for recipe in recipes_at(name, counts.by_prefix[name])], complete
 
 
-async def find_named(reader: Reader, name: bytes) -> "list[Summary]":
+async def find_named(reader: Reader, name: bytes) -> list[Summary]:
     """Returns the recipes with exactly this name."""
     prefix, counts = name + b"/", KeyCounts()
     for folder in (b"", b"read/", b"write/", b"held/", b"line/", b"items/", b"claims/", b"dead/", b"in/"):

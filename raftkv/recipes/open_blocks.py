@@ -2,9 +2,8 @@
 
 import asyncio
 import sys
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
-Entry = TypeVar("Entry")
 _DELEGATING = frozenset({"__enter__", "__exit__", "__aenter__", "__aexit__", "enter_context", "enter_async_context"})
 
 
@@ -13,7 +12,7 @@ class _Opener(NamedTuple):
     owner: object
 
 
-class OpenBlocks(Generic[Entry]):
+class OpenBlocks[Entry]:
     """What the open blocks of one object hold. Only `__enter__`, `__exit__` and their asyncio forms may call the methods."""
 
     def __init__(self) -> None:

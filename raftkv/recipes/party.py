@@ -55,7 +55,7 @@ class Party:
         """The current members, the oldest first."""
         return await self._seats.members()
 
-    async def watch(self) -> AsyncGenerator[list[Member], None]:
+    async def watch(self) -> AsyncGenerator[list[Member]]:
         """Yields the current members, and those after each change, the oldest first. Close it after use (`contextlib.aclosing`)."""
         async with aclosing(self._seats.watch()) as lists:
             async for members in lists:

@@ -62,7 +62,7 @@ class KV(UnaryKV, Protocol):
 
     def watch(
         self, request: rpc.WatchCreateRequest, *, created: WatchCreated | None = None
-    ) -> AsyncGenerator[rpc.WatchResponse, None]:
+    ) -> AsyncGenerator[rpc.WatchResponse]:
         """Yields responses with events, in order and without gaps from `start_revision` on. Close it after use (`aclosing`).
 
         To miss no change, read first, and start the watch at the revision after that read.

@@ -79,7 +79,7 @@ class Job(Held):
     """A claimed item. The claim ends with `done`, `failed` or `release`."""
 
     def __init__(
-        self, queue: "Queue", session: Session, place: Position, item: Item, attempt: int, *, delivery: Delivery | None = None
+        self, queue: Queue, session: Session, place: Position, item: Item, attempt: int, *, delivery: Delivery | None = None
     ) -> None:
         super().__init__(queue.name, session, place)
         self.value = item.value
@@ -248,7 +248,7 @@ class Queue(Cancellable):
             seconds = max(0.0, deadline - clock())
 
     @asynccontextmanager
-    async def take(self, timeout: float | None = None) -> AsyncGenerator[Job, None]:
+    async def take(self, timeout: float | None = None) -> AsyncGenerator[Job]:
         """Claims the first item for an `async with` block. The item is removed if the block ends normally.
 
         If the block raises an error, that counts as a failed attempt (`Job.failed`). If it is cancelled or interrupted, the item

@@ -95,7 +95,7 @@ class Seats:
         """The current members, the oldest first."""
         return _members(filter(self._is_seat, (await self._sessions.calls.range(under(self._prefix))).kvs))
 
-    async def watch(self, created: WatchCreated | None = None) -> AsyncGenerator[list[Member], None]:
+    async def watch(self, created: WatchCreated | None = None) -> AsyncGenerator[list[Member]]:
         """Yields the current members, and those after each change, the oldest first. Close it after use (`contextlib.aclosing`)."""
         calls = self._sessions.calls
         while True:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from math import ceil, inf, isinf
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from weakref import WeakKeyDictionary
 
 from raftkv.errors import (
@@ -61,7 +61,6 @@ INHERITED = "it belongs to the process that forked this one"
 REVOKED_AT_EXIT: set[int] = set()
 """The leases that the exiting process revokes. They count as lost; an exit handler of the program can still get new ones."""
 
-Result = TypeVar("Result")
 _LOG = ClientLogger("undo", quiet=False)
 
 
@@ -71,7 +70,7 @@ class SessionHold(Protocol):
     name: str
     lost_reason: str
     _EXCLUSIVE: bool
-    _work: "Work"
+    _work: Work
 
     @property
     def _has_threads(self) -> bool: ...
@@ -245,14 +244,14 @@ class Session:
 
     # --- background tasks: work that must be finished even if its caller is cancelled
 
-    def start(self, work: Coroutine[Any, Any, Result]) -> "asyncio.Task[Result]":
+    def start[Result](self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
         """Runs `work` in a task that continues if its caller is cancelled, but ends with the session."""
         task = self._loop.create_task(work)
         self._tasks[task] = None
         task.add_done_callback(self._task_done)
         return task
 
-    async def run(self, name: str, work: Coroutine[Any, Any, Result]) -> Result:
+    async def run[Result](self, name: str, work: Coroutine[Any, Any, Result]) -> Result:
         """Runs `work`, and cancels it if the caller is cancelled. Raises LostError if the session ended, ClientClosedError if the
         client was closed.
         """
@@ -265,12 +264,12 @@ class Session:
             await _cancelled(task)
             raise
 
-    async def wait(self, name: str, task: "asyncio.Task[Result]") -> Result:
+    async def wait[Result](self, name: str, task: asyncio.Task[Result]) -> Result:
         """Returns the result of a task, which continues if the caller is cancelled. Raises the same errors as `run`."""
         await asyncio.wait([task])
         return self._outcome(name, task)
 
-    async def finish(self, task: "asyncio.Task[None]") -> bool:
+    async def finish(self, task: asyncio.Task[None]) -> bool:
         """Waits for a task of `start` that ends a hold. The loss of the session has the same effect, so it is no error.
 
         The caller waits for at most `limit` seconds, or UNDO_TIMEOUT_S if it is cancelled; after that the work continues in the
@@ -316,14 +315,14 @@ class Session:
             else:
                 trouble.end()
 
-    def _outcome(self, name: str, task: "asyncio.Task[Result]") -> Result:
+    def _outcome[Result](self, name: str, task: asyncio.Task[Result]) -> Result:
         if task.cancelled():
             if self.lost_reason == CLOSED:
                 raise ClientClosedError
             raise LostError(name, self.lost_reason)
         return task.result()
 
-    def _task_done(self, task: "asyncio.Task[Any]") -> None:
+    def _task_done(self, task: asyncio.Task[Any]) -> None:
         del self._tasks[task]
         if not task.cancelled():
             task.exception()  # marks it as retrieved: without a caller, the end of the lease cleans up
@@ -351,7 +350,9 @@ async def open_session(store: SessionKV, calls: UnaryKV, limit: float, options: 
     return session
 
 
-async def retry_until_known(attempt: Callable[[], Coroutine[Any, Any, Result]], *, within: float | None = None) -> Result:
+async def retry_until_known[Result](
+    attempt: Callable[[], Coroutine[Any, Any, Result]], *, within: float | None = None
+) -> Result:
     """Repeats an idempotent request until its outcome is known, but starts no attempt after `within` seconds.
 
     Without `within`, it also outlasts an outage with a client that does not wait for the cluster. That is for tasks that end with
@@ -368,7 +369,7 @@ async def retry_until_known(attempt: Callable[[], Coroutine[Any, Any, Result]], 
             return await attempt()
         except OutcomeUnknownError as error:
             doubt = error
-        except (ConnectError, DeadlineExceededError):
+        except ConnectError, DeadlineExceededError:
             if doubt is None and within is not None:
                 raise
         if doubt is not None and clock() + RETRY_INTERVAL_S >= end:
@@ -376,6 +377,6 @@ async def retry_until_known(attempt: Callable[[], Coroutine[Any, Any, Result]], 
         await asyncio.sleep(RETRY_INTERVAL_S)
 
 
-async def _cancelled(task: "asyncio.Task[Any]") -> None:
+async def _cancelled(task: asyncio.Task[Any]) -> None:
     task.cancel()
     await asyncio.wait([task])

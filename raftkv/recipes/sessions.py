@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from operator import call
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from raftkv.errors import ClientClosedError, HeldAlreadyError, LeaseNotFoundError, RaftKVError
 from raftkv.recipes.contenders import Owners
@@ -20,7 +20,6 @@ from raftkv.recipes.session import UNDO_TIMEOUT_S, UNREACHABLE_ERRORS, LeaseOpti
 from raftkv.recipes.shared_reads import SharedReads
 from raftkv.recipes.trouble import SharedBackoff
 
-Result = TypeVar("Result")
 Undo = Callable[[], Coroutine[Any, Any, None]]
 FINISH_TIMEOUT_S = 5.0
 """How long a client that ends waits for the work of `undo`."""
@@ -91,7 +90,7 @@ class Sessions:
         finally:
             self._openings.pop(options, None)
 
-    async def use(self, options: LeaseOptions, work: Callable[[Session], Awaitable[Result]]) -> Result:
+    async def use[Result](self, options: LeaseOptions, work: Callable[[Session], Awaitable[Result]]) -> Result:
         """Runs `work` with an open session. Repeats it with a new one if the lease turns out to have ended unnoticed."""
         while True:
             session = await self.get(options)
@@ -224,7 +223,7 @@ class Sessions:
         self._owners.discard((resource, owner))
 
 
-def _mark_retrieved(task: "asyncio.Task[Any]") -> None:
+def _mark_retrieved(task: asyncio.Task[Any]) -> None:
     """Keeps asyncio from logging the exception of a task that all callers have given up."""
     if not task.cancelled():
         task.exception()

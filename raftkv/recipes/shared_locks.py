@@ -5,15 +5,12 @@ the object tells them apart.
 """
 
 from collections.abc import Iterator
-from typing import Generic, TypeVar
 
 from raftkv.errors import NotHolderError
 from raftkv.recipes.held import Held
 
-AnyHeld = TypeVar("AnyHeld", bound=Held)
 
-
-class Callers(Generic[AnyHeld]):
+class Callers[AnyHeld: Held]:
     """The holds of one object, and their callers. Any thread may call `to_release`."""
 
     def __init__(self) -> None:

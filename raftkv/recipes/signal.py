@@ -8,12 +8,11 @@ import asyncio
 import os
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, NoReturn, ParamSpec
+from typing import Any, NoReturn
 
 from raftkv.errors import InheritedError
 from raftkv.recipes.arguments import check_function
 
-P = ParamSpec("P")
 PROCESS_ENDS = threading.Event()
 """Set before an exiting process revokes its leases. The exit is no failure, so no waiting task is woken and no callback runs."""
 _RUNNING: set[asyncio.Task[Any]] = set()
@@ -22,7 +21,7 @@ _INHERITED: list[object] = []
 """Tasks of the parent process, whose destructors must not run in this one."""
 
 
-def call_back(callback: Callable[P, object], *arguments: P.args, **options: P.kwargs) -> None:
+def call_back[**P](callback: Callable[P, object], *arguments: P.args, **options: P.kwargs) -> None:
     """Calls a callback of the user on the running event loop; a coroutine function runs as a task. Does not raise its exceptions.
 
     SystemExit and KeyboardInterrupt end the program, as in any callback of asyncio, but only after the other callbacks have run.
@@ -47,7 +46,7 @@ def call_back(callback: Callable[P, object], *arguments: P.args, **options: P.kw
             task.add_done_callback(_RUNNING.discard)
 
 
-def subscribe(callbacks: dict[object, Callable[P, object]], callback: Callable[P, object]) -> Callable[[], None]:
+def subscribe[**P](callbacks: dict[object, Callable[P, object]], callback: Callable[P, object]) -> Callable[[], None]:
     """Adds a callback, which may already be there. Returns an idempotent function that removes this entry."""
     key = object()
     callbacks[key] = callback
@@ -58,7 +57,7 @@ def subscribe(callbacks: dict[object, Callable[P, object]], callback: Callable[P
     return end
 
 
-def loop_of_child(what: str, replaced: "asyncio.Task[None] | None") -> asyncio.AbstractEventLoop:
+def loop_of_child(what: str, replaced: asyncio.Task[None] | None) -> asyncio.AbstractEventLoop:
     """The event loop on which a forked child replaces a task of its parent. Raises InheritedError if none is running."""
     try:
         loop = asyncio.get_running_loop()
@@ -68,7 +67,7 @@ def loop_of_child(what: str, replaced: "asyncio.Task[None] | None") -> asyncio.A
     return loop
 
 
-def keep_inherited(task: "asyncio.Task[None] | None") -> None:
+def keep_inherited(task: asyncio.Task[None] | None) -> None:
     """In a forked child: keeps a task of the parent, so that its `finally` blocks do not run here."""
     _INHERITED.append(task)
 

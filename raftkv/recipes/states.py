@@ -2,13 +2,10 @@
 
 from abc import abstractmethod
 from collections.abc import ItemsView, Iterable, Iterator, Mapping, ValuesView
-from typing import Generic, NamedTuple, TypeVar
-
-Key = TypeVar("Key")
-Value = TypeVar("Value")
+from typing import NamedTuple
 
 
-class Diff(NamedTuple, Generic[Value]):
+class Diff[Value](NamedTuple):
     """What has happened since the reader's last state. An entry that came and went in between is in none of the lists."""
 
     added: list[Value]
@@ -18,7 +15,7 @@ class Diff(NamedTuple, Generic[Value]):
     """As the reader last saw them."""
 
 
-def diff(before: Mapping[bytes, Value], after: Mapping[bytes, Value]) -> Diff[Value]:
+def diff[Value](before: Mapping[bytes, Value], after: Mapping[bytes, Value]) -> Diff[Value]:
     """Compares two states. Each list is in the order of the keys."""
     differing = sorted(key for key, value in after.items() if before.get(key) is not value and before.get(key) != value)
     return Diff(
@@ -28,7 +25,7 @@ def diff(before: Mapping[bytes, Value], after: Mapping[bytes, Value]) -> Diff[Va
     )
 
 
-class ChangingMapping(Mapping[Key, Value]):
+class ChangingMapping[Key, Value](Mapping[Key, Value]):
     """A mapping that another task or thread changes. The views of `Mapping` would look up each key again, and raise KeyError."""
 
     @abstractmethod
@@ -44,14 +41,14 @@ class ChangingMapping(Mapping[Key, Value]):
         return _Values(self)
 
 
-class _Items(ItemsView[Key, Value]):
+class _Items[Key, Value](ItemsView[Key, Value]):
     _mapping: ChangingMapping[Key, Value]
 
     def __iter__(self) -> Iterator[tuple[Key, Value]]:
         return iter(self._mapping._pairs())
 
 
-class _Values(ValuesView[Value]):
+class _Values[Value](ValuesView[Value]):
     _mapping: ChangingMapping[object, Value]
 
     def __iter__(self) -> Iterator[Value]:

@@ -15,7 +15,7 @@ from contextlib import aclosing, suppress
 from functools import partial
 from math import isinf
 from types import MappingProxyType, TracebackType
-from typing import NamedTuple, Self, TypeVar, overload
+from typing import NamedTuple, Self, overload
 
 from raftkv.errors import (
     ClientClosedError,
@@ -38,8 +38,6 @@ from raftkv.recipes.states import ChangingMapping, Diff, diff
 from raftkv.recipes.trouble import MAX_PAUSE_S, Trouble
 from raftkv.recipes.waiters import within
 
-Default = TypeVar("Default")
-
 EVENT_WAIT_S = 0.02
 """How long `wait_for` waits for an event before it reads. The event of a write below the prefix usually arrives in that time."""
 CONTACT_WAIT_S = 0.25
@@ -60,7 +58,7 @@ class KeysAndValues(ChangingMapping[bytes, bytes]):
     @overload
     def get(self, key: str | bytes, default: None = None) -> bytes | None: ...
     @overload
-    def get(self, key: str | bytes, default: bytes | Default) -> bytes | Default: ...
+    def get[Default](self, key: str | bytes, default: bytes | Default) -> bytes | Default: ...
     def get(self, key: str | bytes, default: object = None) -> object:
         """The value of a key, or `default` if the key does not exist."""
         return super().get(as_key(key), default)
@@ -294,7 +292,7 @@ class TreeCache(KeysAndValues):
             self.revision = max(revision, response.header.revision)
             self._notify()
 
-    async def changes(self) -> AsyncGenerator[Snapshot, None]:
+    async def changes(self) -> AsyncGenerator[Snapshot]:
         """Yields the current state, and that after each change, until the cache is closed. A slow reader gets only the newest. Close
         it after use (`contextlib.aclosing`). Raises RequestError while the cluster refuses to let the cache follow it.
         """
@@ -302,7 +300,7 @@ class TreeCache(KeysAndValues):
             async for snapshot in states:
                 yield snapshot
 
-    async def diffs(self) -> AsyncGenerator[Diff[kv.KeyValue], None]:
+    async def diffs(self) -> AsyncGenerator[Diff[kv.KeyValue]]:
         """Yields the entries that were added, changed and removed since the last result, until the cache is closed.
 
         In the first result, all entries are added. It waits while the cache is `stale`. Close it after use (`contextlib.aclosing`).
@@ -321,7 +319,7 @@ class TreeCache(KeysAndValues):
         finally:
             del self._unread[reader]
 
-    async def _states(self, *, raises_refusal: bool) -> AsyncGenerator[Snapshot, None]:
+    async def _states(self, *, raises_refusal: bool) -> AsyncGenerator[Snapshot]:
         """Counts updates, not revisions: another history may have the same revision, and a new one may concern other keys."""
         while True:
             seen = self._updates

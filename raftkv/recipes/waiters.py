@@ -66,7 +66,7 @@ class Waiters:
         self._first = min(prefixes)
         self._end = prefix_end(max(prefixes))
 
-    def checked_by(self, check: CheckOlder) -> "Waiters":
+    def checked_by(self, check: CheckOlder) -> Waiters:
         """The same selection, with a function that sees all older keys that a waiting client reads."""
         return Waiters(*self._prefixes, check=check)
 
@@ -279,7 +279,7 @@ async def within(seconds: float | None, missing: Callable[[], str]) -> AsyncIter
 
 
 async def changed(
-    store: KV, key: bytes, range_end: bytes, revision: int, only: "rpc.WatchCreateRequest.FilterType | None" = None
+    store: KV, key: bytes, range_end: bytes, revision: int, only: rpc.WatchCreateRequest.FilterType | None = None
 ) -> None:
     """Returns when a key of the range was changed after `revision`, or may have been because the history is compacted. `only`:
     PUTS, DELETES.

@@ -14,7 +14,7 @@ from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD, in_signal_handler,
 from raftkv.recipes.signal import PROCESS_ENDS
 from raftkv.recipes.thread_calls import ThreadCall, search_calls
 
-_ENCLOSING: ContextVar[tuple[ref["Block"], ...]] = ContextVar("raftkv_enclosing_blocks", default=())
+_ENCLOSING: ContextVar[tuple[ref[Block], ...]] = ContextVar("raftkv_enclosing_blocks", default=())
 REPORT_AFTER_S = 5.0
 """After a loss, the block of a task that is still open after this time is logged."""
 FOLLOW_INTERVAL_S = 0.2
@@ -93,7 +93,7 @@ class Block:
         runner = self.task or next((each for each in threading.enumerate() if each.ident == self.thread), None)
         return f"working() in {name_of(runner) if runner else f'thread {self.thread}'}"
 
-    def cancel(self, first: Callable[["Block"], object] = bool, *, again: bool = True) -> None:
+    def cancel(self, first: Callable[[Block], object] = bool, *, again: bool = True) -> None:
         """Cancels the task, unless that is the caller, which gets an exception instead. Calls `first` just before, on its loop."""
         if self.task is None or not self.cancellable or PROCESS_ENDS.is_set() or (self.cancellations and not again):
             return

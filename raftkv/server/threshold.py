@@ -7,6 +7,4 @@ on, and must read the constant each time it needs it. Limits that reject request
 constants, and leaves thresholds as variables of their modules.
 """
 
-from typing import TypeAlias
-
-Threshold: TypeAlias = int
+type Threshold = int

@@ -17,10 +17,6 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Hashable
 from contextlib import suppress
-from typing import Generic, TypeVar
-
-Item = TypeVar("Item")
-Response = TypeVar("Response")
 
 MAX_DELAY_S = 0.005
 """Limits the wait for expected clients after a slow round trip, such as one during an election."""
@@ -60,7 +56,7 @@ class ExpectedClients:
         return next(reversed(self._since.values()), time) > time
 
 
-class RequestBatch(Generic[Item, Response]):
+class RequestBatch[Item, Response]:
     """Requests that are sent together."""
 
     __slots__ = ("_waiters", "collective", "items", "last", "response", "size")
@@ -92,7 +88,7 @@ class RequestBatch(Generic[Item, Response]):
         self._waiters.clear()
 
 
-class RequestBatcher(Generic[Item, Response]):
+class RequestBatcher[Item, Response]:
     """Makes and sends batches of at most `max_items` and `max_bytes`; a larger item gets a batch of its own."""
 
     def __init__(

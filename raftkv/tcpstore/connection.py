@@ -25,7 +25,7 @@ none within RESERVATION_S, the item returns to its position, so a client that on
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import TypeVar, cast
+from typing import cast
 
 import structlog
 
@@ -48,7 +48,6 @@ RESERVATION_S = 0.2
 _GETS = (Query.GET, Query.MULTI_GET)
 _READS = (*_GETS, Query.WAIT, Query.CANCEL_WAIT, Query.CHECK, Query.PING)
 
-T = TypeVar("T")
 
 log = structlog.get_logger()
 
@@ -59,7 +58,7 @@ class ClientConnection(asyncio.BufferedProtocol):
     `buffer` receives the bytes, and the connections of an event loop may share it. Without it, asyncio allocates 256 KiB for each read.
     """
 
-    def __init__(self, space: Space, started: "Callable[[ClientConnection], None]", buffer: memoryview) -> None:
+    def __init__(self, space: Space, started: Callable[[ClientConnection], None], buffer: memoryview) -> None:
         self._space = space
         self._started = started
         self._buffer = buffer
@@ -381,7 +380,7 @@ class ClientConnection(asyncio.BufferedProtocol):
         if await self._unless_cancelled(count_reached):
             self._send(protocol.STOP_WAITING)
 
-    async def _unless_cancelled(self, wait: Callable[[], Awaitable[T]]) -> T | None:
+    async def _unless_cancelled[T](self, wait: Callable[[], Awaitable[T]]) -> T | None:
         """Returns the result of `wait`, or None if the client cancels it or disconnects. Raises the error of a failed earlier write."""
         if self._is_wait_cancelled():
             return None
@@ -416,7 +415,7 @@ class ClientConnection(asyncio.BufferedProtocol):
             return own
         return await self._space.wait(names)
 
-    def _written(self, response: "asyncio.Future[UpdateResponse]") -> None:
+    def _written(self, response: asyncio.Future[UpdateResponse]) -> None:
         """Ends the wait if one of the client's own writes has failed."""
         if response.cancelled() or response.exception() is not None:
             self._end_wait()

@@ -46,7 +46,7 @@ class Endpoint:
         self.deserted.clear()
         task.add_done_callback(self._ended)
 
-    def _ended(self, task: "asyncio.Task[None]") -> None:
+    def _ended(self, task: asyncio.Task[None]) -> None:
         self._running.discard(task)
         if not self._running:
             self.deserted.set()

@@ -35,7 +35,7 @@ class _Waiter(NamedTuple):
     seen: int
     """The revision up to which the caller has seen the key."""
     condition: Condition | None
-    future: "asyncio.Future[KeyValue]"
+    future: asyncio.Future[KeyValue]
 
 
 class _KeyWatch:
@@ -114,7 +114,7 @@ class KeyWatches:
         self._many_keys = MANY_KEYS
         """Grows when the watch of the round has spent its budget, so that the next wait does not create it again."""
 
-    def wait_for_put(self, key: bytes, end: bytes, seen: int, condition: Condition | None = None) -> "asyncio.Future[KeyValue]":
+    def wait_for_put(self, key: bytes, end: bytes, seen: int, condition: Condition | None = None) -> asyncio.Future[KeyValue]:
         """Returns a future for a put in [key, end) after revision `seen` that meets the condition. Cancel it to stop waiting."""
         waiter = _Waiter(end, seen, condition, asyncio.get_running_loop().create_future())
         if condition is None and self._round is None and len(self._by_key) >= self._many_keys and key not in self._by_key:

@@ -441,7 +441,7 @@ class Space:
             self.gloo_addresses.close()
             self._polled_keys.close()
 
-    async def hold_lease(self, granted: "asyncio.Future[None]") -> None:
+    async def hold_lease(self, granted: asyncio.Future[None]) -> None:
         """Renews the lease until it is cancelled. Raises LeaseLostError when the cluster reports that the lease has ended.
 
         A local timeout does not count, because the keys exist as long as the cluster keeps the lease.
@@ -454,7 +454,7 @@ class Space:
         granted.set_result(None)
         await self._renew_lease()
 
-    async def hold_lease_lazily(self, started: "asyncio.Future[None]") -> None:
+    async def hold_lease_lazily(self, started: asyncio.Future[None]) -> None:
         """Does the same as `hold_lease` from the first request on, and raises the error of the grant."""
         leased = self._leased = asyncio.Event()
         started.set_result(None)

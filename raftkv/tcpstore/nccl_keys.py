@@ -56,7 +56,7 @@ log = structlog.get_logger()
 
 
 class _Absent(NamedTuple):
-    watching: "asyncio.Task[None]"
+    watching: asyncio.Task[None]
     polled_at: float
 
 
@@ -215,7 +215,7 @@ def _is_trace_key(name: bytes) -> bool:
     return name.endswith((b"_trace_start", b"_trace_end")) and len(name) <= MAX_NAME_BYTES and bool(TRACE.search(name))
 
 
-def _log_failure(response: "asyncio.Future[UpdateResponse]") -> None:
+def _log_failure(response: asyncio.Future[UpdateResponse]) -> None:
     """Usually no client waits for the write, and the next collective replaces the values."""
     if not response.cancelled() and isinstance(error := response.exception(), RaftKVError):
         log.warning("store.trace.dropped", error=str(error))

@@ -16,13 +16,13 @@ from inspect import isawaitable, iscoroutine
 from math import inf
 from pathlib import Path
 from types import TracebackType
-from typing import ClassVar, Generic, Self, TypeVar
+from typing import ClassVar, Self
 
 from google.protobuf.message import Message
 
 from raftkv.client import BlockingClient, TLSConfig
 from raftkv.client.environment import Access
-from raftkv.client.transport.method import MEMBER_LIST, RANGE, STATUS, Method, Response
+from raftkv.client.transport.method import MEMBER_LIST, RANGE, STATUS, Method
 from raftkv.clock import SystemClock
 from raftkv.embed.process import Process, command_line, member_flags
 from raftkv.errors import ArgumentError, NotAllowedError, NotReadyError, RaftKVError
@@ -97,7 +97,9 @@ class Node:
             return self._denies_access and bool(_page(self.endpoint, "/readyz", self._access.tls))
         return any(member.clientURLs for member in listed.members if listed.header.member_id == member.ID)
 
-    def _call(self, method: Method[Response], request: Message, timeout_s: float, *, wait: bool = False) -> Response | None:
+    def _call[Response: Message](
+        self, method: Method[Response], request: Message, timeout_s: float, *, wait: bool = False
+    ) -> Response | None:
         """Returns None if the call fails. Calls to a chosen endpoint write no lines about the connection to the test's log."""
         access = self._access
         try:
@@ -122,10 +124,7 @@ class Node:
         return status.leader != 0 and status.leader == status.header.member_id
 
 
-AnyNode = TypeVar("AnyNode", bound=Node)
-
-
-class Servers(Generic[AnyNode]):
+class Servers[AnyNode: Node]:
     """Nodes on 127.0.0.1. As a context manager it starts them, waits until they are ready, and stops them."""
 
     target: ClassVar[str] = ""

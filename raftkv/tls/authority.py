@@ -79,7 +79,7 @@ class Authority:
         old, file = self._read(name), self.files(name)[0]
         try:
             old.verify_directly_issued_by(self._read(CA))
-        except (ValueError, InvalidSignature):
+        except ValueError, InvalidSignature:
             raise ConfigError(f"{file} was not issued by {self.files(CA)[0]}") from None
         new = self._sign(issuer, old.subject, old.public_key(), [extension.value for extension in old.extensions])
         replace_file(file, new.public_bytes(Encoding.PEM), mode=0o644)
@@ -110,7 +110,7 @@ class Authority:
             key = load_pem_private_key(key_file.read_bytes(), None)
         except FileNotFoundError:
             raise ConfigError(f"{key_file} does not exist: run this where the authority's key is kept") from None
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise ConfigError(f"{key_file} is not an unencrypted key in PEM format") from None
         if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey) or key.public_key() != certificate.public_key():
             raise ConfigError(f"{key_file} is not the ECDSA or RSA key of {file}")

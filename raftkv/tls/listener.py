@@ -31,7 +31,7 @@ PLAIN_TEXT = {"HTTP_REQUEST", "HTTPS_PROXY_REQUEST", "WRONG_VERSION_NUMBER", "UN
 class PendingConnection(Protocol):
     """The protocol of a connection during its handshake. The listener sets `handshake`, which may be cancelled."""
 
-    handshake: "asyncio.Task[None] | None"
+    handshake: asyncio.Task[None] | None
 
     def release(self) -> None:
         """Called if the handshake fails."""
@@ -45,7 +45,7 @@ class TLSListener:
         self,
         tls: ServerTLS,
         create_protocol: Callable[[], Any],
-        start_task: Callable[[Coroutine[Any, Any, None]], "asyncio.Task[None]"],
+        start_task: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
         *,
         handshake_seconds: float,
         protocols: tuple[str, ...] = (),

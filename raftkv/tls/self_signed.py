@@ -77,6 +77,6 @@ def _is_valid(cert_file: Path, key_file: Path, names: list[str], now: datetime) 
     try:
         certificate = x509.load_pem_x509_certificate(cert_file.read_bytes())
         found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (ValueError, x509.ExtensionNotFound):
+    except ValueError, x509.ExtensionNotFound:
         return False
     return certificate.not_valid_after_utc > now and {general_name(name) for name in names} <= set(found)

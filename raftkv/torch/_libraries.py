@@ -65,6 +65,6 @@ def _exists(path: str, owner: object) -> bool:
     try:
         owner = resolve_name(module) if module else owner
         owner = attrgetter(parents)(owner) if parents else owner
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return False
     return inspect.getattr_static(owner, name, _exists) is not _exists or hasattr(owner, name)

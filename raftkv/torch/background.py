@@ -5,15 +5,12 @@ import math
 from collections.abc import AsyncIterator, Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from raftkv.client import Client, forked
 from raftkv.client.environment import Access, wait_until_reached
 from raftkv.client.loop_thread import LoopThread, loop_thread
 from raftkv.errors import ClientClosedError
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 
 @asynccontextmanager
@@ -27,7 +24,7 @@ async def connected(access: Access, *, timeout: float = math.inf) -> AsyncIterat
         yield client
 
 
-class Resident(Generic[T]):
+class Resident[T]:
     """Enters the context manager that `make` returns, on the client's loop, and leaves it on `close`.
 
     In a forked child it is closed, because the loop's thread exists only in the parent. Closing it there does not affect the parent.
@@ -58,7 +55,7 @@ class Resident(Generic[T]):
         """Whether this process is a fork of the one that made it."""
         return self._generation != forked.generation()
 
-    def run(self, work: Coroutine[Any, Any, R]) -> R:
+    def run[R](self, work: Coroutine[Any, Any, R]) -> R:
         """Runs a coroutine on the loop and waits for its result. Raises ClientClosedError in a forked child."""
         if self.inherited:
             work.close()
@@ -98,7 +95,7 @@ class Resident(Generic[T]):
 
 
 @asynccontextmanager
-async def with_client(
+async def with_client[T](
     access: Access,
     make: Callable[[Client], AbstractAsyncContextManager[T]],
     client: Client | None = None,

@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import partial
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import torch.distributed.checkpoint as dcp
 from torch.nn import Module
@@ -53,7 +53,6 @@ from raftkv.training.resume import LATEST, Choice, Record, Training, last_serial
 __all__ = ["ElasticSampler", "Folder", "Loop", "Position", "State", "load", "save", "state_of", "steps"]
 
 Folder = str | os.PathLike[str]
-Batch = TypeVar("Batch")
 _ModelAndOptimizer = ModelAndOptimizer
 """The name in checkpoints of 0.1."""
 _BY_HAND = -1
@@ -182,7 +181,7 @@ def steps(  # keywords
     async_save: bool = False,
     generators: bool | None = None,
     keep_batch_size: bool = False,
-) -> "Loop":
+) -> Loop:
     """Loads the latest checkpoint, and yields the rest of `range(total)`. It also saves and resumes outside a job.
 
     Args:
@@ -225,7 +224,7 @@ def steps(  # keywords
 class Loop:
     """The iterator that `steps` returns. As a context manager, it also ends the training after a `break`."""
 
-    def __init__(self, training: CustomLoop, remaining: Generator[int, None, None]) -> None:
+    def __init__(self, training: CustomLoop, remaining: Generator[int]) -> None:
         """For `steps`."""
         self._training = training
         training.loop = weakref.ref(self)
@@ -273,7 +272,7 @@ class Loop:
         """For loading something yourself: `restore_timeout` applies."""
         return nullcontext() if self._training.run is None else self._training.run.steps.restoring()
 
-    def evaluating(self, batches: Iterable[Batch], *, ends_step: bool = False) -> Iterator[Batch]:
+    def evaluating[Batch](self, batches: Iterable[Batch], *, ends_step: bool = False) -> Iterator[Batch]:
         """Yields the batches of an evaluation, during which only `hang_timeout` applies. A notice waits for the end of the step.
 
         Args:

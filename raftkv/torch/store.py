@@ -9,7 +9,7 @@ import math
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 import torch.distributed as dist
 
@@ -19,12 +19,11 @@ from raftkv.pb.update import Change
 from raftkv.tcpstore.keyspace import Found, Namespace, Space, changed_during, opened
 from raftkv.torch.background import Resident, with_client
 
-R = TypeVar("R")
 Data = str | bytes
 
 _QUEUE_EMPTY = getattr(dist, "QueueEmptyError", dist.DistStoreError)
 """Older versions of torch have no queues, and only the base class."""
-_KEPT: list["Store"] = []
+_KEPT: list[Store] = []
 """Open stores. A PrefixStore does not keep a Python object alive, so this does."""
 
 
@@ -133,7 +132,7 @@ class Store(dist.Store):
     def has_extended_api(self) -> bool:
         return True
 
-    def clone(self) -> "Store":
+    def clone(self) -> Store:
         return Store(self._access, self._namespace, shared=self._shared)
 
     deleteKey = delete_key  # noqa: N815  # the name that C++ code uses
@@ -141,7 +140,7 @@ class Store(dist.Store):
 
     # --- implementation
 
-    def _run(self, work: Coroutine[Any, Any, R]) -> R:
+    def _run[R](self, work: Coroutine[Any, Any, R]) -> R:
         failure = self._resident.failure
         if failure is not None:
             work.close()
@@ -172,7 +171,7 @@ class Store(dist.Store):
     def _wait(self, keys: Sequence[str], timeout: timedelta | None) -> list[Found]:
         return self._within(lambda: self._space.wait([_name(key) for key in keys]), timeout, keys)
 
-    def _within(self, work: Callable[[], Coroutine[Any, Any, R]], timeout: timedelta | None, keys: Sequence[str]) -> R:
+    def _within[R](self, work: Callable[[], Coroutine[Any, Any, R]], timeout: timedelta | None, keys: Sequence[str]) -> R:
         # The base class holds the timeout, because PrefixStore.set_timeout changes it there without calling a method of this class.
         limit = timeout if timeout is not None else self.timeout  # type: ignore[attr-defined, unused-ignore]  # torch's stubs lack it
 

@@ -18,7 +18,7 @@ import threading
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from functools import wraps
-from typing import NoReturn, ParamSpec, TypeVar
+from typing import NoReturn
 
 import torch.distributed as dist
 
@@ -36,8 +36,6 @@ from raftkv.torch._survival.handover import KeptState
 
 __all__ = ["in_each_world"]
 
-Arguments = ParamSpec("Arguments")
-Result = TypeVar("Result")
 END_WAIT_S = 30.0
 """How long a worker whose collective has failed waits for the end of its round. If it does not come, the failure is this worker's."""
 PROMPT_END_S = 0.2
@@ -50,7 +48,7 @@ _HAS_CALLED = threading.Event()
 """Set at the first call of a decorated function in a job."""
 
 
-def in_each_world(function: Callable[Arguments, Result]) -> Callable[Arguments, Result]:
+def in_each_world[**Arguments, Result](function: Callable[Arguments, Result]) -> Callable[Arguments, Result]:
     """Makes the process outlive the failures of other workers, and planned stops. Outside a job it only calls the function.
 
     The function creates the process group and all that depends on it or on the rank. In it, `checkpoint.steps` continues from the state

@@ -47,7 +47,7 @@ class OtlpRecorder:
         self._now = now
         self._unix_time = unix_time
 
-    def begin(self, name: str, parent: TraceContext | None, *, attributes: Attributes | None = None) -> "_OpenSpan":
+    def begin(self, name: str, parent: TraceContext | None, *, attributes: Attributes | None = None) -> _OpenSpan:
         span = self._start(name, parent, self._now(), SpanKind.SERVER, attributes)
         return _OpenSpan(span, lambda: self._nanoseconds(self._now()))
 

@@ -14,9 +14,7 @@ its meaning: the learning rate's schedule, the last step, the intervals of check
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import islice
-from typing import NamedTuple, TypeVar
-
-Index = TypeVar("Index")
+from typing import NamedTuple
 
 
 def ceil_div(dividend: int, divisor: int) -> int:
@@ -89,7 +87,7 @@ class Split:
         full, rest = divmod(self.samples, self.global_batch)
         return full * self.accumulation + self._batches_for(rest)
 
-    def padded(self) -> "Split":
+    def padded(self) -> Split:
         """With so many further samples that the batches of a short last step are equal, as DistributedSampler pads."""
         rest = self.samples % self.global_batch
         if not rest:
@@ -105,7 +103,7 @@ class Split:
         samples = self.samples_of(step)
         return [len(part) * self.workers / samples for part in self._parts(samples)]
 
-    def batches(self, order: Iterable[Index]) -> Iterator[list[Index]]:
+    def batches[Index](self, order: Iterable[Index]) -> Iterator[list[Index]]:
         """Yields this worker's batches. All workers need equally many, so an empty one has a placeholder, whose weight is 0."""
         remaining = iter(order)
         for step in range(self.steps):

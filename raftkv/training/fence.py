@@ -116,7 +116,7 @@ class Fence:
         try:
             rows = json.loads(self._read(self._claims_path))
             return sorted(Claim(*(kind(value) for kind, value in zip(kinds, row, strict=False))) for row in rows)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return []
 
     def _number(self) -> int:

@@ -39,5 +39,5 @@ def _read(path: str) -> dict[str, list[str]]:
     try:
         with storage.open_file(path) as file:
             return {key: [*map(str, names)] for key, names in json.load(file).items()}
-    except (OSError, ValueError, TypeError, AttributeError):
+    except OSError, ValueError, TypeError, AttributeError:
         return {}

@@ -20,7 +20,7 @@ from raftkv.pb import kv, rpc
 class ServedStream:
     """One stream, both its ends."""
 
-    def __init__(self, node: "Node", path: str, metadata: Metadata = ()) -> None:
+    def __init__(self, node: Node, path: str, metadata: Metadata = ()) -> None:
         self.node = node
         self.path = path
         self.metadata = dict(metadata)
@@ -84,7 +84,7 @@ class ServedStream:
 class Node:
     """One endpoint, as a Channel."""
 
-    def __init__(self, cluster: "ClusterInMemory", endpoint: ServerAddress) -> None:
+    def __init__(self, cluster: ClusterInMemory, endpoint: ServerAddress) -> None:
         self.cluster = cluster
         self.endpoint = endpoint
         self.reachable = True

@@ -234,7 +234,7 @@ def attempt(step):
     """Takes a step that the client may reject, because the interrupted call has had its effect, or has not."""
     try:
         step()
-    except (RaftKVError, TimeoutError):
+    except RaftKVError, TimeoutError:
         pass
     except RuntimeError as error:
         if str(error) != f"the elector of {NAME} is running":

@@ -25,7 +25,7 @@ GOAWAY_FRAME = b"\x00\x00\x08\x07\x00\x00\x00\x00\x00"
 class Request:
     """One request, and the ways to respond to it."""
 
-    def __init__(self, connection: "ServerConnection", stream_id: int, headers: Iterable[tuple[bytes, bytes]]) -> None:
+    def __init__(self, connection: ServerConnection, stream_id: int, headers: Iterable[tuple[bytes, bytes]]) -> None:
         self.connection = connection
         self.stream_id = stream_id
         self.headers = dict(headers)
@@ -69,7 +69,7 @@ Script = Callable[[Request], None]
 class ServerConnection(asyncio.Protocol):
     """One client's connection."""
 
-    def __init__(self, server: "ScriptedServer") -> None:
+    def __init__(self, server: ScriptedServer) -> None:
         self._server = server
         self.requests: dict[int, Request] = {}
         self.transport: asyncio.Transport

@@ -59,7 +59,7 @@ def first_shown(name: str, beginning: str) -> str:
 
 
 @contextmanager
-def running(folder: Path, *arguments: str) -> Iterator["subprocess.Popen[str]"]:
+def running(folder: Path, *arguments: str) -> Iterator[subprocess.Popen[str]]:
     with subprocess.Popen([sys.executable, "-u", *arguments], cwd=folder, stdout=subprocess.PIPE, text=True) as process:
         try:
             yield process
@@ -155,12 +155,12 @@ def test_a_web_application_starts_again_as_for_a_second_test_client(endpoint: st
     """)
 
 
-def start(example: str, *arguments: str) -> "subprocess.Popen[str]":
+def start(example: str, *arguments: str) -> subprocess.Popen[str]:
     command = [sys.executable, "-W", "error", str(EXAMPLES / example), *arguments]
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
-def output_lines(process: "subprocess.Popen[str]") -> list[str]:
+def output_lines(process: subprocess.Popen[str]) -> list[str]:
     out, error = process.communicate(timeout=60)
     assert (process.returncode, error) == (0, "")
     return out.splitlines()

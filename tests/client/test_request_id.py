@@ -8,7 +8,7 @@ from raftkv.errors import ConfigError
 CLIENT = bytes(range(16))
 
 
-async def settled(task: "asyncio.Task[int]") -> bool:
+async def settled(task: asyncio.Task[int]) -> bool:
     """Whether the task ends within some turns of the loop."""
     for _ in range(10):
         await asyncio.sleep(0)

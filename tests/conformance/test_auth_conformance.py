@@ -70,7 +70,7 @@ def servers(tmp_path: Path) -> Iterator[BothServers]:
         yield BothServers(etcd, raftkv)
 
 
-def grant(kind: "Permission.Type", key: bytes, range_end: bytes = b"") -> rpc.AuthRoleGrantPermissionRequest:
+def grant(kind: Permission.Type, key: bytes, range_end: bytes = b"") -> rpc.AuthRoleGrantPermissionRequest:
     return rpc.AuthRoleGrantPermissionRequest(name="r", perm=Permission(permType=kind, key=key, range_end=range_end))
 
 

@@ -13,7 +13,7 @@ from tests.harness.raftkv import RaftkvCluster
 JOB = Path(__file__).parents[2] / "deploy" / "backup" / "raftkv-backup"
 
 
-def run(directory: Path, endpoint: str, *arguments: str, path: str) -> "subprocess.CompletedProcess[str]":
+def run(directory: Path, endpoint: str, *arguments: str, path: str) -> subprocess.CompletedProcess[str]:
     environment = {**os.environ, "PATH": path, "RAFTKV_ENDPOINTS": endpoint}
     return subprocess.run([str(JOB), str(directory), *arguments], env=environment, capture_output=True, text=True, check=False)
 

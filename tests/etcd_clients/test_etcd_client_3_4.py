@@ -7,7 +7,7 @@ from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.etcd_clients.programs import CLIENTS, ETCDCTL_3_4
 
 
-def start(cluster: ServerCluster, *arguments: str) -> "subprocess.Popen[str]":
+def start(cluster: ServerCluster, *arguments: str) -> subprocess.Popen[str]:
     assert ETCDCTL_3_4.exists(), f"no {ETCDCTL_3_4}: run `make {CLIENTS}/.done`"
     command = [str(ETCDCTL_3_4), "--endpoints", cluster.endpoints[0], *arguments]
     return subprocess.Popen(

@@ -23,7 +23,7 @@ class Pair(NamedTuple):
     cert: Path
     key: Path
 
-    def replace_by(self, other: "Pair") -> None:
+    def replace_by(self, other: Pair) -> None:
         """Replaces the files one after the other, as when an operator renews a certificate."""
         self.cert.write_bytes(other.cert.read_bytes())
         self.key.write_bytes(other.key.read_bytes())

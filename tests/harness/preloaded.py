@@ -113,7 +113,7 @@ def _poll_in_one_thread_at_a_time(process: Any) -> None:
 
 def run_raftkv(
     *arguments: str | bytes | Path, text: bytes = b"", cwd: Path | None = None, env: Mapping[str, str] | None = None
-) -> "subprocess.CompletedProcess[bytes]":
+) -> subprocess.CompletedProcess[bytes]:
     """Runs `raftkv ARGUMENTS` with `text` as its standard input, and waits for its end."""
     with TemporaryFile() as stdin, TemporaryFile() as stdout, TemporaryFile() as stderr:
         stdin.write(text)

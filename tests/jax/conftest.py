@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 class ClusterEnv:
     """Registers its subclasses, as JAX's class does."""
 
-    _cluster_types: ClassVar[list[type["ClusterEnv"]]] = []
+    _cluster_types: ClassVar[list[type[ClusterEnv]]] = []
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)

@@ -4,7 +4,7 @@ import asyncio
 import random
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.errors import CompactedError, LeaseNotFoundError, OutcomeUnknownError, RequestError
 from raftkv.pb import kv, rpc
@@ -15,8 +15,6 @@ from raftkv.server.state.mvcc.store import MvccStore
 from raftkv.server.storage.memory import MemoryEngine
 from raftkv.server.storage.overlay import Overlay
 from raftkv_chaos.sim.machine.loop import run
-
-T = TypeVar("T")
 
 ROUND_TRIP_S = 0.01
 LONG_S = 3600.0
@@ -34,7 +32,7 @@ class MemoryCluster:
         self.changed: set[asyncio.Event] = set()
         self.watches = 0
 
-    def caller(self) -> "MemoryKV":
+    def caller(self) -> MemoryKV:
         """The KV of a new client."""
         return MemoryKV(self)
 
@@ -156,7 +154,7 @@ class MemoryKV:
 
     async def watch(
         self, request: rpc.WatchCreateRequest, *, created: WatchCreated | None = None
-    ) -> AsyncGenerator[rpc.WatchResponse, None]:
+    ) -> AsyncGenerator[rpc.WatchResponse]:
         cluster, news = self._cluster, asyncio.Event()
         cluster.changed.add(news)
         cluster.watches += 1
@@ -214,7 +212,7 @@ def matches(request: rpc.WatchCreateRequest, event: kv.Event) -> bool:
     return unwanted not in request.filters
 
 
-def simulate(scenario: Callable[[MemoryCluster], Coroutine[Any, Any, T]], *, seed: int = 1) -> T:
+def simulate[T](scenario: Callable[[MemoryCluster], Coroutine[Any, Any, T]], *, seed: int = 1) -> T:
     """Runs a scenario beside a fresh cluster under virtual time."""
 
     async def main() -> T:
@@ -225,7 +223,7 @@ def simulate(scenario: Callable[[MemoryCluster], Coroutine[Any, Any, T]], *, see
 
 
 @asynccontextmanager
-async def client(cluster: MemoryCluster) -> AsyncGenerator[Sessions, None]:
+async def client(cluster: MemoryCluster) -> AsyncGenerator[Sessions]:
     """The sessions of a new client with its own connection."""
     sessions = Sessions(cluster.caller())
     try:
@@ -246,12 +244,12 @@ async def settle(seconds: float = 1.0) -> None:
     await asyncio.sleep(seconds)
 
 
-async def cancelled(task: "asyncio.Task[Any]") -> None:
+async def cancelled(task: asyncio.Task[Any]) -> None:
     """Cancels a task and waits for it."""
     task.cancel()
     await asyncio.wait([task])
 
 
-def spawn(work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+def spawn[T](work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Starts a task that the scenario awaits or cancels."""
     return asyncio.get_running_loop().create_task(work)

@@ -335,7 +335,7 @@ def test_a_lease_that_expired_unnoticed_is_replaced() -> None:
 
 
 def test_a_block_that_another_task_leaves_releases_the_lock() -> None:
-    async def numbers(lock: Lock) -> AsyncGenerator[int, None]:
+    async def numbers(lock: Lock) -> AsyncGenerator[int]:
         async with lock:
             for number in range(3):
                 yield number

@@ -84,7 +84,7 @@ def signature(item, *, method=False):
         yield f"value {item.value!r}", ".value"
     try:
         parameters = list(inspect.signature(item).parameters.values())
-    except (TypeError, ValueError):  # not callable, or implemented in C
+    except TypeError, ValueError:  # not callable, or implemented in C
         return
     yield "callable", "()"
     if method and parameters and parameters[0].name == "self":

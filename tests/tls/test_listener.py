@@ -45,7 +45,7 @@ class RunningServer:
         try:
             async with RawClient(self.running.port, context) as client:
                 return (await client.ask(request_headers(), BODY)).status == (0, "")
-        except (OSError, KeyError):  # the server closes the connection at once, so there is no status
+        except OSError, KeyError:  # the server closes the connection at once, so there is no status
             return False
 
     async def shown(self, authority: Authority) -> int:

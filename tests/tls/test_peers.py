@@ -40,7 +40,7 @@ class Node:
     async def listen(self) -> None:
         self.port = await self.peers.listen("127.0.0.1", 0, self.inbox, secure=self.secure)
 
-    def meet(self, other: "Node", scheme: str | None = None, host: str = "127.0.0.1") -> None:
+    def meet(self, other: Node, scheme: str | None = None, host: str = "127.0.0.1") -> None:
         scheme = scheme or ("https" if other.secure else "http")
         addresses = {other.node_id: f"{scheme}://{host}:{other.port}"}
         self.inbox.know(addresses)

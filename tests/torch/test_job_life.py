@@ -49,7 +49,7 @@ def has_ended(pid):
     """Also if no process has reaped it. conda-forge's Python lacks `pidfd_open`."""
     try:
         return "State:\tZ" in Path(f"/proc/{pid}/status").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True
 
 

@@ -135,7 +135,7 @@ def assert_nothing_leaks(steps):
     for each in steps:
         if each.step >= each.first + 3:
             now = each.threads, each.files, each.wrappers
-            least[each.pid, each.round] = tuple(map(min, now, least.get((each.pid, each.round), now)))
+            least[each.pid, each.round] = tuple(map(min, now, least.get((each.pid, each.round), now), strict=False))
     threads, files, wrappers = zip(*least.values(), strict=True)
     assert (max(threads) - min(threads) <= 1, max(files) - min(files) <= 2, set(wrappers)) == (True, True, {1}), least
 

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -13,8 +13,6 @@ from raftkv.errors import ConnectionBrokenError, RaftKVError
 from raftkv.pb import rpc
 from raftkv.recipes.requests import prefix_end
 from raftkv_chaos.live import ballast
-
-Response = TypeVar("Response", bound=Message)
 
 
 class Access:
@@ -41,7 +39,7 @@ class Access:
         return (begin, prefix_end(begin.encode()).decode()) if begin else (ballast.END.decode(), "\0")
 
 
-class MessageStream(Generic[Response]):
+class MessageStream[Response: Message]:
     """A stream on its own connection. The iteration ends with the stream."""
 
     def __init__(self, access: Access, endpoint: str, path: str, response: type[Response]) -> None:

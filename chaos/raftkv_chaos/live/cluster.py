@@ -161,7 +161,7 @@ class LiveCluster:
         """Returns whether all nodes respond, so that one of them may lose its data."""
         return all([node.running and await self.responds_within(node, 1.0) for node in self.nodes])
 
-    def restart(self, nodes: "Sequence[LiveNode] | None" = None) -> None:
+    def restart(self, nodes: Sequence[LiveNode] | None = None) -> None:
         """Restarts the stopped nodes that belong to the cluster, and continues paused ones. None: all nodes."""
         for node in self.nodes if nodes is None else nodes:
             node.resume()

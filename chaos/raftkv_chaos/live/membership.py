@@ -3,7 +3,6 @@
 import asyncio
 import shutil
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from raftkv.client import Client
 from raftkv.client.transport.method import MEMBER_ADD, MEMBER_PROMOTE, MEMBER_REMOVE
@@ -12,7 +11,6 @@ from raftkv.pb import rpc
 from raftkv_chaos.live.cluster import LiveCluster, LiveNode
 
 RETRY_INTERVAL_S = 0.3
-T = TypeVar("T")
 
 
 async def replace_member(cluster: LiveCluster, node: LiveNode, client: Client, log: Callable[[str], None]) -> None:
@@ -41,7 +39,7 @@ async def _start_as_learner(cluster: LiveCluster, node: LiveNode, client: Client
     return new
 
 
-async def _retry(operation: Callable[[], Awaitable[T]]) -> T:
+async def _retry[T](operation: Callable[[], Awaitable[T]]) -> T:
     """Retries until success: membership changes are rejected while another one is in progress or the cluster is unhealthy."""
     while True:
         try:

@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 
 from raftkv.client import Client
 from raftkv.client.request import is_read
-from raftkv.client.transport.method import PUT, RANGE, READ_TXN, TXN, Method, Response
+from raftkv.client.transport.method import PUT, RANGE, READ_TXN, TXN, Method
 from raftkv.errors import (
     ConnectError,
     DeadlineExceededError,
@@ -154,7 +154,7 @@ def _steps(steps: Sequence[Step]) -> list[rpc.RequestOp]:
     ]
 
 
-def response_fields(response: Response) -> dict[str, Any]:
+def response_fields[Response: Message](response: Response) -> dict[str, Any]:
     """Returns the response in the form of raftkv_jepsen.store."""
     if isinstance(response, rpc.TxnResponse):
         parts = [_nested_fields(each) for each in response.responses]

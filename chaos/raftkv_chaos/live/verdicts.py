@@ -82,7 +82,7 @@ def read(path: Path) -> History | None:
     return pair(read_events(path.read_text(encoding="utf-8"))) if path.exists() else None
 
 
-def _run_check(check: "Check", history: History, evidence: Evidence, observations: Sequence[str]) -> Verdict:
+def _run_check(check: Check, history: History, evidence: Evidence, observations: Sequence[str]) -> Verdict:
     try:
         verdict = check(history, evidence)
     except JepsenError as error:

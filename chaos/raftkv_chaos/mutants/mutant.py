@@ -102,7 +102,7 @@ def load_mutants(text: str) -> list[Mutant]:
             mutants.append(Mutant(name, title, edits, ("all",)))
             for module in mutants[-1].modules:
                 compile(edited(module, source_of(module).read_text(), edits), module, "exec")
-        except (TypeError, KeyError, AttributeError):
+        except TypeError, KeyError, AttributeError:
             raise ValueError(
                 f"{name} must be a table with the texts module, old and new; scope and title are optional"
             ) from None

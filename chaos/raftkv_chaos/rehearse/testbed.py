@@ -99,7 +99,7 @@ def imports_of(script: Path) -> list[str]:
     try:
         source = script.read_bytes()
         nodes = list(ast.walk(ast.parse(source)))
-    except (OSError, SyntaxError, ValueError):  # the first run reports it
+    except OSError, SyntaxError, ValueError:  # the first run reports it
         return []
     names, last_line = [], source.partition(b"os.environ")[0].count(b"\n") + 1
     for node in nodes:

@@ -4,7 +4,7 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.errors import RequestError
 from raftkv.pb import rpc
@@ -22,8 +22,6 @@ from raftkv.server.storage.memory import MemoryEngine
 from raftkv.server.storage.thread import InlineExecutor
 from raftkv_chaos.sim.machine.loop import LoopClock, run
 
-T = TypeVar("T")
-
 CLUSTER = 77
 LONG_S = 60.0
 """Virtual seconds after which a condition counts as never reached."""
@@ -34,7 +32,7 @@ class ReplicaNode:
 
     def __init__(
         self,
-        cluster: "ReplicaCluster",
+        cluster: ReplicaCluster,
         node_id: int,
         begin: Callable[[MemoryEngine, Identity, list[rpc.Member]], None] = bootstrap_cluster,
     ) -> None:
@@ -133,7 +131,7 @@ async def until(condition: Callable[[], object]) -> None:
             await asyncio.sleep(0.05)
 
 
-def simulate(scenario: Callable[[ReplicaCluster], Awaitable[T]], *, count: int = 3, seed: int = 1, **settings: Any) -> T:
+def simulate[T](scenario: Callable[[ReplicaCluster], Awaitable[T]], *, count: int = 3, seed: int = 1, **settings: Any) -> T:
     """Runs a scenario on a new cluster under virtual time."""
 
     async def main() -> T:

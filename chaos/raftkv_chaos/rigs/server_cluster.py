@@ -4,7 +4,7 @@ from pathlib import Path
 
 from google.protobuf.message import Message
 
-from raftkv.client.transport.method import Method, Response
+from raftkv.client.transport.method import Method
 from raftkv.errors import NotReadyError
 from raftkv.testing.servers import Node, Servers
 from raftkv_chaos.rigs.calls import Caller
@@ -19,7 +19,9 @@ class ServerNode(Node):
         super().__init__(name, directory=directory, client_port=client_port, peer_port=peer_port)
         self.caller = Caller(self.endpoint)
 
-    def _call(self, method: Method[Response], request: Message, timeout_s: float, *, wait: bool = True) -> Response | None:
+    def _call[Response: Message](
+        self, method: Method[Response], request: Message, timeout_s: float, *, wait: bool = True
+    ) -> Response | None:
         response = self.caller.call(request, timeout_s=timeout_s, wait=wait)
         return response if isinstance(response, method.response) else None
 

@@ -33,7 +33,7 @@ class Torchrun(Process):
         self.start()
 
     @property
-    def process(self) -> "subprocess.Popen[bytes]":
+    def process(self) -> subprocess.Popen[bytes]:
         """The agent alone, without its workers."""
         assert self._popen is not None
         return self._popen

@@ -53,7 +53,7 @@ def run_case(case: Case) -> SeedResult:
 
 def run_cases(
     cases: Iterable[Case], executor: Executor, jobs: int, run: Callable[[Case], SeedResult] = run_case
-) -> Generator[tuple[Case, SeedResult], None, None]:
+) -> Generator[tuple[Case, SeedResult]]:
     """Returns each case with its result, in the order of completion."""
     remaining = iter(cases)
     running: dict[Future[SeedResult], Case] = {

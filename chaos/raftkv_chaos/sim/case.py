@@ -35,7 +35,7 @@ class Case:
             overlaps=overlaps,
         )
 
-    def as_drawn(self) -> "Case":
+    def as_drawn(self) -> Case:
         """Returns the case with the seed's schedule and clients written out, so that parts can be removed."""
         setup = draw_setup(self.seed, kinds=self.kinds, nodes=self.nodes, duration_s=self.duration_s, workload=self.workload)
         return replace(
@@ -73,7 +73,7 @@ class Case:
         return json.dumps(fields, indent=1)
 
     @classmethod
-    def from_json(cls, text: str | bytes) -> "Case":
+    def from_json(cls, text: str | bytes) -> Case:
         """Parses the result of `to_json`.
 
         Raises:

@@ -504,7 +504,7 @@ class SimCluster:
     def _is_learner(self, member_id: int) -> bool:
         return any(member_id == member.ID and member.isLearner for member in self.known_members())
 
-    async def change(self, action: "ChangeMember.Action", member: Member) -> bool:
+    async def change(self, action: ChangeMember.Action, member: Member) -> bool:
         """Proposes a change until there is a response; False if it is rejected. Repeating it is safe: a change that took place
         is rejected the second time.
         """

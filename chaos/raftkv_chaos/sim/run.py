@@ -372,7 +372,7 @@ class _Run:
                 client.health = health
             yield client
 
-    async def _stop(self, phases: "asyncio.Task[None]") -> None:
+    async def _stop(self, phases: asyncio.Task[None]) -> None:
         """Stops all machines and cancels the remaining tasks."""
         asyncio.get_running_loop().set_exception_handler(lambda _loop, _context: None)
         self._nemesis.stop()
@@ -409,7 +409,7 @@ class _Run:
         """Called by the event loop."""
         self._report(ViolationError("busy loop", f"virtual time stands still in {names}"))
 
-    def _on_client_end(self, task: "asyncio.Task[None]") -> None:
+    def _on_client_end(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled():
             self._on_loop_error(task.get_loop(), {"exception": task.exception()})
 

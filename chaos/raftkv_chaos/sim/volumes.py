@@ -65,7 +65,7 @@ class OperatedCluster(Protocol):
 
     def known_members(self) -> list[Member]: ...
 
-    async def change(self, action: "ChangeMember.Action", member: Member) -> bool: ...
+    async def change(self, action: ChangeMember.Action, member: Member) -> bool: ...
 
 
 class Volumes:
@@ -110,7 +110,7 @@ class Volumes:
             self._returning[machine.number] = task
             task.add_done_callback(lambda task: self._on_return_end(machine.number, task))
 
-    def _on_return_end(self, number: int, task: "asyncio.Task[None]") -> None:
+    def _on_return_end(self, number: int, task: asyncio.Task[None]) -> None:
         del self._returning[number]
         if not task.cancelled() and (error := task.exception()) is not None:
             self._cluster.report(violation_of(error))
@@ -187,7 +187,7 @@ class _Operator:
     async def member_remove(self, member: int) -> None:
         await self._change(ChangeMember.REMOVE, Member(ID=member))
 
-    async def _change(self, action: "ChangeMember.Action", member: Member) -> None:
+    async def _change(self, action: ChangeMember.Action, member: Member) -> None:
         try:
             async with asyncio.timeout(CHANGE_TIMEOUT_S):
                 if await self._cluster.change(action, member):

@@ -55,7 +55,7 @@ def status(cli: CliContext, /) -> None:
     cli.show(AuthStatus(cli.call(lambda client: client.auth_status())))
 
 
-async def _enable(client: "Client", *, force: bool) -> None:
+async def _enable(client: Client, *, force: bool) -> None:
     from raftkv.client.admin_methods import AUTH_ENABLE
 
     try:

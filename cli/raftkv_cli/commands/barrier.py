@@ -43,7 +43,7 @@ def wait(cli: CliContext, /, *, job: str, name: str, node: str, others: Sequence
     """Arrive at a barrier and wait for the other nodes. Fails with the names of the missing nodes after the timeout."""
     nodes = [node, *others] if others else []
 
-    async def arrive(client: "Client") -> None:
+    async def arrive(client: Client) -> None:
         rendezvous = client.rendezvous(job)
         async with asyncio.TaskGroup() as tasks:
             reporting = tasks.create_task(_report_missing(rendezvous, name))
@@ -53,7 +53,7 @@ def wait(cli: CliContext, /, *, job: str, name: str, node: str, others: Sequence
     cli.call(arrive)
 
 
-async def _report_missing(rendezvous: "Rendezvous", name: str) -> None:
+async def _report_missing(rendezvous: Rendezvous, name: str) -> None:
     """Prints to stderr which nodes are missing, each time that changes."""
     reported: Sequence[str] = ()
     while True:

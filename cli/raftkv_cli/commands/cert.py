@@ -92,7 +92,7 @@ def renew(*, names: tuple[str, ...], folder: Path, valid_for: float | None) -> N
         raise ConfigError("; ".join(failures))
 
 
-def _authority(folder: Path, valid_for: float) -> "Authority":
+def _authority(folder: Path, valid_for: float) -> Authority:
     from raftkv.tls.authority import Authority
 
     return Authority(folder, datetime.now(UTC), timedelta(seconds=valid_for))
@@ -107,7 +107,7 @@ def _host(text: str) -> str:
     raise click.UsageError(f"--host: {text!r} is not a host name or an address; write it without scheme and port")
 
 
-def _report(action: str, certificate: "Certificate", valid_for: float, *files: Path) -> None:
+def _report(action: str, certificate: Certificate, valid_for: float, *files: Path) -> None:
     expiry = certificate.not_valid_after_utc
     click.echo(f"{action} {' and '.join(map(str, files))}, valid until {expiry:%Y-%m-%d %H:%M} UTC")
     if (expiry - certificate.not_valid_before_utc).total_seconds() < valid_for:

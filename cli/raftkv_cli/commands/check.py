@@ -98,7 +98,7 @@ def perf(cli: CliContext, /, *, load: str, prefix: str, duration: int, auto_comp
         seconds=duration,
     )
 
-    async def measure(client: "Client") -> "LoadResult":
+    async def measure(client: Client) -> LoadResult:
         result = await steady.run(cli, _bar(duration))
         await _clean_up(cli, client, steady, compact=auto_compact, defragment=auto_defrag)
         return result
@@ -133,7 +133,7 @@ def datascale(cli: CliContext, /, *, load: str, prefix: str, auto_compact: bool,
         f"{workload.clients} concurrent clients]."
     )
 
-    async def measure(client: "Client") -> "tuple[LoadResult, float]":
+    async def measure(client: Client) -> tuple[LoadResult, float]:
         before = await resident_memory(cli, "before")
         result = await everything.run(cli, _bar(workload.writes))
         used = await resident_memory(cli, "after") - before
@@ -146,7 +146,7 @@ def datascale(cli: CliContext, /, *, load: str, prefix: str, auto_compact: bool,
     click.echo(f"PASS: Approximate system memory used : {used / 1024 / 1024:.2f} MB.")
 
 
-async def _clean_up(cli: CliContext, client: "Client", load: "LoadPlan", *, compact: bool, defragment: bool) -> None:
+async def _clean_up(cli: CliContext, client: Client, load: LoadPlan, *, compact: bool, defragment: bool) -> None:
     """Deletes the written keys. The result of the check is printed even if that fails."""
     try:
         deleted = await client.delete(load.prefix, prefix=True, timeout=inf)
@@ -169,7 +169,7 @@ async def _clean_up(cli: CliContext, client: "Client", load: "LoadPlan", *, comp
             click.echo(f'Defragmented "{endpoint}"')
 
 
-def _print_results(result: "LoadResult", rate: int) -> bool:
+def _print_results(result: LoadResult, rate: int) -> bool:
     """Prints the result of each criterion; returns whether all pass."""
     fine = not _errors(result)
     fine &= _print_result(
@@ -196,7 +196,7 @@ def _print_result(passed: bool, success: str, failure: str) -> bool:  # noqa: FB
     return passed
 
 
-def _errors(result: "LoadResult") -> bool:
+def _errors(result: LoadResult) -> bool:
     """Prints the errors of failed writes; returns whether there are any."""
     if result.errors:
         click.echo("FAIL: too many errors")

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -22,7 +22,6 @@ from raftkv_cli.processes.signals import run_interruptible
 if TYPE_CHECKING:
     from raftkv.client import Client
 
-T = TypeVar("T")
 
 STATUS_TIMEOUT_S = 1.0
 """For the cluster id of an endpoint whose read has failed."""
@@ -131,7 +130,9 @@ def hashkv(cli: CliContext, /, *, cluster: bool, rev: int) -> None:
         raise click.exceptions.Exit(1)
 
 
-async def query_each(cli: CliContext, query: Callable[[CliContext, str], Coroutine[Any, Any, T]], *, cluster: bool) -> list[T]:
+async def query_each[T](
+    cli: CliContext, query: Callable[[CliContext, str], Coroutine[Any, Any, T]], *, cluster: bool
+) -> list[T]:
     """Queries all endpoints concurrently; returns the results in the order of the endpoints."""
     cli.client()  # invalid options fail the command once, not once per endpoint
     endpoints = list(await _members_by_url(cli)) if cluster else cli.settings.endpoint_list()
@@ -206,7 +207,7 @@ async def _health_of(cli: CliContext, name: str) -> EndpointHealth:
         return failed
 
 
-async def _with_alarms(client: "Client", health: EndpointHealth) -> EndpointHealth:
+async def _with_alarms(client: Client, health: EndpointHealth) -> EndpointHealth:
     try:
         response = await client.alarms()
     except RaftKVError as error:

@@ -57,7 +57,7 @@ def hand_over(
     if cli.settings.write_out != "simple":
         raise click.UsageError("hand-over supports the format simple only")
 
-    async def request(client: "Client") -> int:
+    async def request(client: Client) -> int:
         summary, holder = _choose(name, await find_named(client, name), token)
         if not summary.waiting and not without_successor:
             raise click.ClickException(f"no client waits for {name}; to stop its holder anyway, add --without-successor")
@@ -79,7 +79,7 @@ def hand_over(
     cli.write(f"{name}: the hold with token {ended} has ended\n".encode())
 
 
-def _choose(name: str, found: "Sequence[Summary]", token: int | None) -> "tuple[Summary, Contender]":
+def _choose(name: str, found: Sequence[Summary], token: int | None) -> tuple[Summary, Contender]:
     from raftkv.recipes.key_names import LOCK_KINDS
 
     holders = [(summary, holder) for summary in found if summary.kind in LOCK_KINDS for holder in summary.holders]
@@ -92,7 +92,7 @@ def _choose(name: str, found: "Sequence[Summary]", token: int | None) -> "tuple[
     return chosen[0]
 
 
-async def _evict(client: "Client", holder: "Contender") -> None:
+async def _evict(client: Client, holder: Contender) -> None:
     """Compares the token, because the client may have released meanwhile, and acquired again with the same key."""
     from raftkv.recipes.key_names import HAND_OVER
     from raftkv.recipes.requests import created_at, delete
@@ -100,7 +100,7 @@ async def _evict(client: "Client", holder: "Contender") -> None:
     await client.txn([created_at(holder.key, holder.token)], [delete(holder.key), delete(holder.key + HAND_OVER)])
 
 
-async def _request(client: "Client", holder: "Contender", timeout_s: float) -> bool:
+async def _request(client: Client, holder: Contender, timeout_s: float) -> bool:
     """Returns whether the hold has ended in time."""
     from raftkv.client.recipe_methods import WaitingKV
     from raftkv.recipes.key_names import HAND_OVER
@@ -144,7 +144,7 @@ def requeue(cli: CliContext, /, *, name: str, ids: tuple[str, ...], every: bool)
     cli.write(b"%d\n" % moved)
 
 
-async def _requeue(client: "Client", name: str, ids: Sequence[str]) -> int:
+async def _requeue(client: Client, name: str, ids: Sequence[str]) -> int:
     """Reads one value at a time, because all together may exceed a response. Without `ids`: all."""
     from raftkv.recipes.key_names import queue_part_of
     from raftkv.recipes.queue import Item
@@ -162,7 +162,7 @@ async def _requeue(client: "Client", name: str, ids: Sequence[str]) -> int:
     return moved
 
 
-def _check_is_queue(name: str, found: "Sequence[Summary]") -> None:
+def _check_is_queue(name: str, found: Sequence[Summary]) -> None:
     from raftkv.recipes.key_names import QUEUE
 
     if not found:

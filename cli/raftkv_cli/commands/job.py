@@ -45,7 +45,7 @@ SUCCEEDED = (
 NOT_STOPPABLE = "Warning: no worker of {} uses preemption() so far. The job goes on until all of its nodes answer the notice"
 
 
-async def _existing(client: "Client", name: str) -> pb.Standing:
+async def _existing(client: Client, name: str) -> pb.Standing:
     """Returns the status of a job. Raises JobNotFoundError."""
     standing = await client.rendezvous(name).status()
     if standing.phase == pb.NO_JOB:
@@ -53,7 +53,7 @@ async def _existing(client: "Client", name: str) -> pb.Standing:
     return standing
 
 
-async def _warn_about_members(cli: CliContext, client: "Client") -> None:
+async def _warn_about_members(cli: CliContext, client: Client) -> None:
     """Warns if members do not respond. If none does, their URLs are not meant for this machine, which shows nothing about them."""
 
     async def responds(urls: Sequence[str]) -> bool:
@@ -93,7 +93,7 @@ def job() -> None:
 def show(cli: CliContext, /, *, name: str) -> None:
     """Show a job's state, root cause, lost time and ranks."""
 
-    async def fetch(client: "Client") -> JobDetails:
+    async def fetch(client: Client) -> JobDetails:
         if cli.settings.write_out == "simple":
             await _warn_about_members(cli, client)
         rendezvous = client.rendezvous(name)
@@ -117,7 +117,7 @@ def job_history(cli: CliContext, /, *, name: str) -> None:
     A round that hung has the stack traces of its workers.
     """
 
-    async def fetch(client: "Client") -> JobHistory:
+    async def fetch(client: Client) -> JobHistory:
         await _existing(client, name)
         return JobHistory(await client.rendezvous(name).history(), for_people=sys.stdout.isatty())
 
@@ -144,7 +144,7 @@ def stacks(cli: CliContext, /, *, name: str, wait: float, threads: bool) -> None
     """
     from raftkv.client.jobs.live_stacks import collect_stacks
 
-    async def fetch(client: "Client") -> JobStacks:
+    async def fetch(client: Client) -> JobStacks:
         if standstill := (await _existing(client, name)).standstill:
             echo(f"Note: {printable(standstill)}", err=True)
         world = await client.rendezvous(name).world()
@@ -179,14 +179,14 @@ def steps(cli: CliContext, /, *, name: str, slowest: int, watched: bool, interva
     It lists the workers that send heartbeats.
     """
 
-    async def follow(client: "Client") -> None:
+    async def follow(client: Client) -> None:
         await _existing(client, name)
         async for found in client.rendezvous(name).watch_steps(interval=interval, limit=slowest):
             cli.show(WorkerSteps(found))
             if cli.settings.write_out == "simple":
                 cli.write(b"\n")
 
-    async def fetch(client: "Client") -> WorkerSteps:
+    async def fetch(client: Client) -> WorkerSteps:
         await _existing(client, name)
         found = await client.rendezvous(name).steps(limit=slowest)
         if not found.workers:
@@ -211,7 +211,7 @@ def watch(cli: CliContext, /, *, name: str) -> None:
     It runs until the job is closed, or until Ctrl-C.
     """
 
-    async def follow(client: "Client") -> None:
+    async def follow(client: Client) -> None:
         last = await _existing(client, name)
         async for standing in client.rendezvous(name).watch():
             is_same = (state_name(standing), standing.round) == (state_name(last), last.round)
@@ -272,7 +272,7 @@ def preempt(cli: CliContext, /, *, name: str, node: str, reason: str) -> None:
     The job is then paused until its command is run again. With --node, the other nodes continue at once.
     """
 
-    async def give_notice(client: "Client") -> pb.Standing:
+    async def give_notice(client: Client) -> pb.Standing:
         try:
             return await client.rendezvous(name).preempt(reason, node=node)
         except RoundOverError:

@@ -96,7 +96,7 @@ def check(cli: CliContext, /, *, name: str | None, checks: Sequence[str], node: 
     for spec in specs:  # each by itself: a quote in one must not pair with a quote in the next
         parse_checks(spec)
 
-    async def run(client: "Client") -> list[CheckResult]:
+    async def run(client: Client) -> list[CheckResult]:
         nodes = (await client.rendezvous(name).world()).nodes if name else ()
         peers = [peer.address for peer in nodes if peer.node != node]
         return await run_checks(

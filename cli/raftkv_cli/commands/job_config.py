@@ -78,7 +78,7 @@ def watch(cli: CliContext, /, *, job: str) -> None:
     An empty line separates the listings. It runs until Ctrl-C.
     """
 
-    async def follow(client: "Client") -> None:
+    async def follow(client: Client) -> None:
         async for settings in client.rendezvous(job).config.watch():
             _write(cli, settings)
             cli.write(b"\n")
@@ -86,5 +86,5 @@ def watch(cli: CliContext, /, *, job: str) -> None:
     cli.call(follow)
 
 
-def _write(cli: CliContext, settings: "dict[str, Setting]") -> None:
+def _write(cli: CliContext, settings: dict[str, Setting]) -> None:
     cli.write("".join(f"{name}={settings[name].value}\n" for name in sorted(settings)).encode())

@@ -71,7 +71,7 @@ def _filter_options(command: Callable[..., Any]) -> Callable[..., Any]:
 def job_list(cli: CliContext, /, **filters: Any) -> None:
     """List jobs with their state, size and progress."""
 
-    async def fetch(client: "Client") -> JobList:
+    async def fetch(client: Client) -> JobList:
         jobs = pb.ListResponse(jobs=[job for job in await client.jobs() if Filter(**filters).matches(job)])
         steps = {each.job: each for each in await client.steps()}
         return JobList(jobs, steps, for_people=sys.stdout.isatty())
@@ -110,7 +110,7 @@ def remove(
     chosen = chosen._replace(states=chosen.states or CLOSED_STATES)
     shown = {} if name is not None else _confirmed(cli, chosen, with_checkpoints=with_checkpoints, yes=yes)
 
-    async def remove_each(client: "Client") -> list[str]:
+    async def remove_each(client: Client) -> list[str]:
         problems = []
         for each in shown if name is None else dict.fromkeys((name, *others)):
             try:
@@ -133,7 +133,7 @@ def remove(
 def _confirmed(cli: CliContext, chosen: Filter, *, with_checkpoints: bool, yes: bool) -> dict[str, pb.Standing]:
     """Shows the jobs that a filter selects, and returns them by name if the user agrees."""
 
-    async def select(client: "Client") -> list[pb.Standing]:
+    async def select(client: Client) -> list[pb.Standing]:
         matching = list(filter(chosen.matches, await client.jobs()))
         jobs = [job for job in matching if with_checkpoints or await client.rendezvous(job.job).latest() is None]
         if kept := len(matching) - len(jobs):
@@ -150,7 +150,7 @@ def _confirmed(cli: CliContext, chosen: Filter, *, with_checkpoints: bool, yes: 
     return {job.job: job for job in jobs}
 
 
-async def _is_as_shown(client: "Client", shown: pb.Standing, *, with_checkpoints: bool) -> bool:
+async def _is_as_shown(client: Client, shown: pb.Standing, *, with_checkpoints: bool) -> bool:
     job = client.rendezvous(shown.job)
     if not with_checkpoints and await job.latest() is not None:
         return False

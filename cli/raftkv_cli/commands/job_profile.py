@@ -90,7 +90,7 @@ def profile(cli: CliContext, /, *, name: str, duration: float) -> None:
     if not 1 <= duration <= MAX_SAMPLING_S:
         raise click.BadParameter("write a time from 1s to 5m", param_hint="--duration")
 
-    async def fetch(client: "Client") -> Profile:
+    async def fetch(client: Client) -> Profile:
         if not (await client.rendezvous(name).status()).token:
             raise click.ClickException(f"job {name} has no running workers. `raftkv job list` shows the states of all jobs")
         nodes = [each.node for each in (await client.rendezvous(name).world()).nodes]

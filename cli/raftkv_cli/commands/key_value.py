@@ -127,7 +127,7 @@ def put(cli: CliContext, /, *, value: bytes | None, ignore_value: bool, ttl: int
         value = _value_from_stdin()
     arguments = put_arguments(value=value, ignore_value=ignore_value, **rest)
 
-    async def request(client: "Client") -> rpc.PutResponse:
+    async def request(client: Client) -> rpc.PutResponse:
         if ttl:
             granted = await client.lease_grant(ttl)
             arguments["lease"] = granted.ID
@@ -186,7 +186,7 @@ def compact(cli: CliContext, /, *, revision: int, physical: bool) -> None:
     Reads at REVISION and later still succeed; reads at earlier revisions fail.
     """
 
-    async def request(client: "Client") -> None:
+    async def request(client: Client) -> None:
         if physical:
             await client.alarms()  # without a quorum, fails within the usual timeout
         await client.compact(revision, physical=physical, timeout=cli.settings.work_timeout if physical else None)
@@ -196,7 +196,7 @@ def compact(cli: CliContext, /, *, revision: int, physical: bool) -> None:
     cli.write(b"compacted revision %d\n" % revision)
 
 
-async def _streamed(client: "Client", arguments: RangeArguments, max_staleness: float | None) -> rpc.RangeResponse:
+async def _streamed(client: Client, arguments: RangeArguments, max_staleness: float | None) -> rpc.RangeResponse:
     """Reads a range in parts and joins them."""
     supported = ("key", "range_end", "prefix", "from_key", "limit", "revision", "serializable", "keys_only")
     if max_staleness is not None or any(value for name, value in arguments.items() if name not in supported):

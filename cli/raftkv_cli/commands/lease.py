@@ -104,7 +104,7 @@ def keep_alive(cli: CliContext, /, *, lease_id: int, once: bool) -> None:
         raise click.exceptions.Exit(1)
 
 
-async def _renew(cli: CliContext, client: "Client", lease_id: int, *, once: bool) -> int:
+async def _renew(cli: CliContext, client: Client, lease_id: int, *, once: bool) -> int:
     """Renews until the lease ends, and prints each renewal; returns their number."""
     renewals = 0
     response = await client.lease_keep_alive(lease_id)
@@ -118,7 +118,7 @@ async def _renew(cli: CliContext, client: "Client", lease_id: int, *, once: bool
     return renewals
 
 
-async def _renew_through_failures(client: "Client", lease_id: int, seconds: float) -> rpc.LeaseKeepAliveResponse:
+async def _renew_through_failures(client: Client, lease_id: int, seconds: float) -> rpc.LeaseKeepAliveResponse:
     """Retries while the lease cannot have expired. Raises the last error."""
     loop = asyncio.get_running_loop()
     end = loop.time() + seconds

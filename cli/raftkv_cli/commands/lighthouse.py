@@ -50,7 +50,7 @@ async def _serve(cli: CliContext, job: str, host: str, port: int) -> None:
         await _until_signal(endpoint)
 
 
-async def _until_signal(endpoint: "Endpoint") -> None:
+async def _until_signal(endpoint: Endpoint) -> None:
     ended = asyncio.Event()
     with SignalQueue(STOP_SIGNALS) as signals, signals.handled_by(lambda _: ended.set()):
         echo(endpoint.address)
@@ -86,7 +86,7 @@ def set_options(
     echo(cli.call(lambda client: _changed_options(client, job, changed)))
 
 
-async def _changed_options(client: "Client", job: str, changed: dict[str, int]) -> str:
+async def _changed_options(client: Client, job: str, changed: dict[str, int]) -> str:
     from raftkv.server.state.lighthouse import QuorumOptions, check_job_name, options_key, parse_options
 
     check_job_name(job)
@@ -116,7 +116,7 @@ def show(cli: CliContext, /, *, job: str | None) -> None:
             echo(f"  {group}")
 
 
-async def _quorums(client: "Client", job: str | None) -> dict[str, list[str]]:
+async def _quorums(client: Client, job: str | None) -> dict[str, list[str]]:
     from raftkv.server.state.lighthouse import PREFIX, check_job_name, quorum_key
 
     if job is not None:
@@ -136,5 +136,5 @@ def _lines(key: str, value: bytes) -> list[str]:
             f"quorum {quorum['quorum_id']}, formed {quorum['created']}",
             *(f"{member['replica_id']}  {member['address']}  step {member['step']}" for member in quorum["participants"]),
         ]
-    except (ValueError, RecursionError, KeyError, TypeError):
+    except ValueError, RecursionError, KeyError, TypeError:
         raise click.ClickException(f"the value of {key} is not a quorum: a client has overwritten it") from None

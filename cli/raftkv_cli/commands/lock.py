@@ -142,7 +142,7 @@ def lock(
         cli.show(cli.call(lambda client: _status(client, client.lock(name))))
         return
 
-    async def hold(client: "Client") -> int:
+    async def hold(client: Client) -> int:
         resource = client.lock(name, ttl=ttl, delay=task.delay, disconnect_grace=disconnect_grace)
         return await _hold(cli, client, resource, task)
 
@@ -214,7 +214,7 @@ def elect(
         raise click.UsageError("no proposal argument but -l not set")
     value = socket.gethostname() if proposal is None else proposal
 
-    async def lead(client: "Client") -> int:
+    async def lead(client: Client) -> int:
         return await _campaign(cli, client, client.election(name, ttl=ttl, disconnect_grace=disconnect_grace), value, task)
 
     _exit(cli.call(lead))
@@ -232,7 +232,7 @@ class _Task:
     delay: float = 0.0
 
 
-async def _campaign(cli: CliContext, client: "Client", election: "Election", value: str, task: _Task) -> int:
+async def _campaign(cli: CliContext, client: Client, election: Election, value: str, task: _Task) -> int:
     """As `_hold`, and campaigns again after a hand-over, or if the candidate has lost its place."""
     from raftkv.errors import LostError
     from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS
@@ -253,7 +253,7 @@ async def _campaign(cli: CliContext, client: "Client", election: "Election", val
         has_campaigned = True
 
 
-async def _hold(cli: CliContext, client: "Client", resource: "Acquirable[holding.AnyHeld]", task: _Task) -> int:
+async def _hold[AnyHeld: Held](cli: CliContext, client: Client, resource: Acquirable[AnyHeld], task: _Task) -> int:
     """Acquires, runs the work, and releases; returns the exit code. A second Ctrl-C interrupts the release."""
     held = None
     must_claim_grace = bool(task.program) and holding.reserve_grace(resource, task.grace)
@@ -268,7 +268,7 @@ async def _hold(cli: CliContext, client: "Client", resource: "Acquirable[holding
             await holding.release(held)
 
 
-async def _run_task(cli: CliContext, client: "Client", held: "Held", signals: SignalQueue, task: _Task) -> int:
+async def _run_task(cli: CliContext, client: Client, held: Held, signals: SignalQueue, task: _Task) -> int:
     if not task.program:
         cli.show(await client.range(held.key))
         await holding.hold_until_signal(held, signals, task.health)
@@ -282,7 +282,7 @@ async def _run_task(cli: CliContext, client: "Client", held: "Held", signals: Si
     return await holding.run(held, signals, program, lambda: holding.kept_alive(client, held.lease, task.delay), task.health)
 
 
-async def _status(client: "Client", resource: "Acquirable[holding.AnyHeld]") -> ContenderList:
+async def _status[AnyHeld: Held](client: Client, resource: Acquirable[AnyHeld]) -> ContenderList:
     """Returns the clients of the lock, or else those of a semaphore or read-write lock with its name."""
     from raftkv.recipes.key_names import LOCK_KINDS
 
@@ -295,7 +295,7 @@ async def _status(client: "Client", resource: "Acquirable[holding.AnyHeld]") -> 
     return ContenderList(contenders)
 
 
-async def _listen(cli: CliContext, client: "Client", name: str) -> None:
+async def _listen(cli: CliContext, client: Client, name: str) -> None:
     """Prints every leader until a signal arrives."""
     from raftkv.client.recipe_methods import WaitingKV
     from raftkv.pb import rpc

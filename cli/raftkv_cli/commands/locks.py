@@ -47,7 +47,7 @@ def locks(cli: CliContext, /, *, prefix: bytes) -> None:
     cli.show(LockList(cli.call(lambda client: _find(client, prefix))))
 
 
-async def _find(client: "Client", prefix: bytes) -> "list[Summary]":
+async def _find(client: Client, prefix: bytes) -> list[Summary]:
     from raftkv.recipes.inventory import find
 
     reader = reader_of(client)
@@ -86,7 +86,7 @@ def describe(cli: CliContext, /, *, name: str, limit: int) -> None:
     cli.show(DescriptionList(found))
 
 
-async def _describe(client: "Client", name: str, limit: int) -> "list[Description]":
+async def _describe(client: Client, name: str, limit: int) -> list[Description]:
     from raftkv.recipes import inventory
     from raftkv_cli.formats.lock import Description
 
@@ -98,7 +98,7 @@ async def _describe(client: "Client", name: str, limit: int) -> "list[Descriptio
     return found
 
 
-def reader_of(client: "Client", *, one_revision: bool = True) -> "Reader":
+def reader_of(client: Client, *, one_revision: bool = True) -> Reader:
     """Returns a reader of the keys of a cluster."""
     from raftkv.client.recipe_methods import TimeLimitedKV
     from raftkv.recipes.inventory import Reader
@@ -106,14 +106,14 @@ def reader_of(client: "Client", *, one_revision: bool = True) -> "Reader":
     return Reader(TimeLimitedKV(client).range, one_revision=one_revision, page_keys=PAGE_KEYS)
 
 
-async def find_named(client: "Client", name: str) -> "list[Summary]":
+async def find_named(client: Client, name: str) -> list[Summary]:
     """Returns the recipes with exactly this name."""
     from raftkv.recipes import inventory
 
     return await inventory.find_named(reader_of(client), name.encode())
 
 
-async def summarize_all(reader: "Reader", recipes: "Sequence[Recipe]") -> "list[Summary]":
+async def summarize_all(reader: Reader, recipes: Sequence[Recipe]) -> list[Summary]:
     """Reads several recipes at a time, and keeps their order."""
     from raftkv.recipes.inventory import summarize
 
@@ -123,12 +123,12 @@ async def summarize_all(reader: "Reader", recipes: "Sequence[Recipe]") -> "list[
     return found
 
 
-async def with_processes(client: "Client", contenders: "Sequence[Contender]") -> "list[Contender]":
+async def with_processes(client: Client, contenders: Sequence[Contender]) -> list[Contender]:
     """Adds host and process, as far as the cluster knows them."""
     return await client._sessions.key_owners.describe(contenders)  # noqa: SLF001 - the Python API has this for each recipe
 
 
-async def find_stopping(client: "Client", contenders: "Sequence[Contender]") -> dict[bytes, str]:
+async def find_stopping(client: Client, contenders: Sequence[Contender]) -> dict[bytes, str]:
     """Returns the keys of holders that are stopping, with the work for which each waits."""
     keys = [each.key for each in contenders if each.holds]
     return await client._sessions.key_owners.find_stopping(keys)  # noqa: SLF001 - only the command line shows this

@@ -56,7 +56,7 @@ def dump(context: click.Context, *, directory: Path, first: int | None, limit: i
         engine.close()
 
 
-def rows(engine: "Engine", first: int | None, limit: int | None) -> Iterator[dict[str, Any]]:
+def rows(engine: Engine, first: int | None, limit: int | None) -> Iterator[dict[str, Any]]:
     """Yields a row for the node, then one for each entry."""
     from raftkv.server.state.machine import APPLIED_ROW, decode_applied
     from raftkv.server.storage.engine import Table
@@ -84,7 +84,7 @@ def rows(engine: "Engine", first: int | None, limit: int | None) -> Iterator[dic
         yield entry_row(entry)
 
 
-def entry_row(entry: "Entry") -> dict[str, Any]:
+def entry_row(entry: Entry) -> dict[str, Any]:
     """Returns one entry, decoded."""
     from google.protobuf.json_format import MessageToDict
 

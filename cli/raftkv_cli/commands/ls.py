@@ -44,7 +44,7 @@ def ls(cli: CliContext, /, *, prefix: bytes, rev: int) -> None:
     cli.show(_Listing(counts, in_hex=cli.settings.hex))
 
 
-async def _count_children(client: "Client", prefix: bytes, revision: int) -> Counter[bytes]:
+async def _count_children(client: Client, prefix: bytes, revision: int) -> Counter[bytes]:
     """Reads at most one page of each folder, and lets the cluster count the rest. All reads are at one revision."""
     from raftkv.recipes.requests import ALL_KEYS, prefix_end
 

@@ -97,7 +97,7 @@ def cancel(cli: CliContext, /) -> None:
     _downgrade(cli, "cancel", rpc.DowngradeRequest.CANCEL, "")
 
 
-def _downgrade(cli: CliContext, name: str, action: "rpc.DowngradeRequest.DowngradeAction", version: str) -> None:
+def _downgrade(cli: CliContext, name: str, action: rpc.DowngradeRequest.DowngradeAction, version: str) -> None:
     cli.show(DowngradeChanged(name, cli.call(lambda client: client.downgrade(action, version))))
     if action != rpc.DowngradeRequest.CANCEL:
         click.echo("Note: raftkv only stores this flag. It does not prepare its data for an earlier version.", err=True)

@@ -116,7 +116,7 @@ async def _readers(cluster: CliContext) -> str:
 
 async def _migrate(
     cli: CliContext, old: CliContext, *, users: bool, passwords: dict[str, PasswordLine], cut_over: bool
-) -> "MigrationResult":
+) -> MigrationResult:
     from raftkv_cli.migration.run import Migration
 
     cut_over_requested = asyncio.Event()
@@ -152,7 +152,7 @@ async def _migrate(
             ) from None
 
 
-async def _first_contact(source: "Client") -> "rpc.ResponseHeader":
+async def _first_contact(source: Client) -> rpc.ResponseHeader:
     from raftkv_cli.migration.source import SourceCluster
 
     with _about_old_cluster():
@@ -171,7 +171,7 @@ def _about_old_cluster() -> Iterator[None]:
         raise kind(f"the old cluster: {text}{advice}") from error
 
 
-async def _copy_users(source: "Client", target: "Client", passwords: dict[str, PasswordLine], own: str) -> None:
+async def _copy_users(source: Client, target: Client, passwords: dict[str, PasswordLine], own: str) -> None:
     """`own`: the user of this command at the new cluster."""
     from raftkv_cli.migration.users_and_roles import copy_users_and_roles
 

@@ -153,13 +153,13 @@ def _nanoseconds(path: Path, flag: str, number: str) -> str:
     return f"{number}ns"
 
 
-def _variables(field: "Field[Any]") -> list[str]:
+def _variables(field: Field[Any]) -> list[str]:
     """Returns the variables of a setting, in order of precedence."""
     name = field.name.upper()
     return [f"RAFTKV_{name}", ETCD + name, *(ETCD + alias.upper().replace("-", "_") for alias in field.metadata["aliases"])]
 
 
-def _option(field: "Field[Any]") -> Callable[[Any], Any]:
+def _option(field: Field[Any]) -> Callable[[Any], Any]:
     names = (field.name.replace("_", "-"), *field.metadata["aliases"])
     return click.option(
         *(f"--{name}" for name in names),
@@ -173,7 +173,7 @@ def _option(field: "Field[Any]") -> Callable[[Any], Any]:
     )
 
 
-def _kind(field: "Field[Any]") -> dict[str, Any]:
+def _kind(field: Field[Any]) -> dict[str, Any]:
     """Returns the click arguments for the type of a setting. The value of a boolean flag is optional, as in Go."""
     if field.type is bool:
         return {"type": bool, "is_flag": False, "flag_value": True, "metavar": "[BOOLEAN]"}

@@ -151,7 +151,7 @@ def _note(line: str) -> None:
 
 
 class _Confirmation(NamedTuple):
-    client: "Client"
+    client: Client
     revision: int
 
 
@@ -165,10 +165,10 @@ async def _save(cli: CliContext, file: BinaryIO, *, etcd_format: bool) -> int | 
     return confirmed.revision if confirmed else None
 
 
-async def _first_confirmed(clients: "list[Client]") -> _Confirmation | None:
+async def _first_confirmed(clients: list[Client]) -> _Confirmation | None:
     found: list[_Confirmation] = []
 
-    async def read(client: "Client") -> None:
+    async def read(client: Client) -> None:
         revision = await _confirmed_revision(client)
         if revision is not None:
             found.append(_Confirmation(client, revision))
@@ -180,7 +180,7 @@ async def _first_confirmed(clients: "list[Client]") -> _Confirmation | None:
     return found[0] if found else None
 
 
-async def _confirmed_revision(client: "Client") -> int | None:
+async def _confirmed_revision(client: Client) -> int | None:
     """For a client of one endpoint. If that has several addresses, a timeout moves the client to the next one."""
     servers = await _count_servers(client.endpoints[0])
     if servers > 1:
@@ -192,7 +192,7 @@ async def _confirmed_revision(client: "Client") -> int | None:
     return None
 
 
-async def _current_revision(client: "Client") -> int:
+async def _current_revision(client: Client) -> int:
     """Raises RaftKVError. A learner serves no linearizable read, and only raftkv's honours a staleness bound."""
     from raftkv.client.transport.dispatcher import ServerKind
 
@@ -211,11 +211,11 @@ async def _count_servers(endpoint: str) -> int:
     try:
         async with asyncio.timeout(_LOOKUP_TIMEOUT_S):
             return len(servers_of(name, await look_up(name.host, name.port)))
-    except (OSError, UnicodeError):  # the download reports it
+    except OSError, UnicodeError:  # the download reports it
         return 1
 
 
-async def _download(client: "Client", file: BinaryIO, *, etcd_format: bool) -> None:
+async def _download(client: Client, file: BinaryIO, *, etcd_format: bool) -> None:
     digest, last, size = hashlib.sha256(), b"", 0
     unwritten = bytearray()
     with _progress("received") as report:

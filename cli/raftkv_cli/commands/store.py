@@ -55,7 +55,7 @@ async def _serve(cli: CliContext, namespace: tuple[str, str, int], host: str, po
         await _until_signal(endpoint)
 
 
-async def _until_signal(endpoint: "Endpoint") -> None:
+async def _until_signal(endpoint: Endpoint) -> None:
     ended = asyncio.Event()
     with SignalQueue(STOP_SIGNALS) as signals, signals.handled_by(lambda _: ended.set()):
         click.echo(f"{endpoint.host}:{endpoint.port}")

@@ -129,7 +129,7 @@ def _on_q(leave: Callable[[], object]) -> Iterator[None]:
     try:
         keyboard = sys.stdin.fileno()
         before = termios.tcgetattr(keyboard) if os.tcgetpgrp(keyboard) == os.getpgrp() else None
-    except (OSError, termios.error):
+    except OSError, termios.error:
         before = None
     if before is None:
         yield
@@ -153,7 +153,7 @@ def _on_q(leave: Callable[[], object]) -> Iterator[None]:
             termios.tcsetattr(keyboard, termios.TCSANOW, before)
 
 
-def overview(rates: CounterRates, width: int = PLAIN_WIDTH, sections: Sequence[Section] = ()) -> "Group":
+def overview(rates: CounterRates, width: int = PLAIN_WIDTH, sections: Sequence[Section] = ()) -> Group:
     """Returns the overview, with the columns that fit into `width`."""
     from rich.console import Group
 
@@ -161,7 +161,7 @@ def overview(rates: CounterRates, width: int = PLAIN_WIDTH, sections: Sequence[S
     return Group(_headline(rates.now), _table(rates, width), *_alarms(rates.now), *_unread(rates.now), *workload)
 
 
-def _section(section: Section, width: int) -> Iterator["Text"]:
+def _section(section: Section, width: int) -> Iterator[Text]:
     if section.rows:
         rows = [[visible(cell) for cell in row] for row in (section.columns, *section.rows)]
         kept = fitting(rows[0], rows[1:], [max(map(len, column)) + 2 for column in zip(*rows, strict=True)], width + 2)
@@ -171,14 +171,14 @@ def _section(section: Section, width: int) -> Iterator["Text"]:
         yield _text(section.note, "yellow")
 
 
-def _text(text: str, style: str = "") -> "Text":
+def _text(text: str, style: str = "") -> Text:
     """Rich would read markup and emoji codes in a str, and names may look like them: `gpu[a]`, `[fd00::1]:2379`."""
     from rich.text import Text
 
     return Text.assemble((visible(text), style))
 
 
-def _headline(cluster: ClusterFacts) -> "Text":
+def _headline(cluster: ClusterFacts) -> Text:
     if cluster.members and all(member.denied for member in cluster.members):
         return _text("access denied", "yellow")
     leader = cluster.leader
@@ -200,7 +200,7 @@ def _headline(cluster: ClusterFacts) -> "Text":
     )
 
 
-def _table(rates: CounterRates, width: int) -> "Table":
+def _table(rates: CounterRates, width: int) -> Table:
     from rich.table import Table
 
     rows = [[visible(cell) for cell in _row(rates, member)] for member in rates.now.members]
@@ -240,7 +240,7 @@ def _milliseconds(seconds: float) -> str:
     return f"{seconds * 1000:.0f} ms" if seconds < float("inf") else "> 8 s"
 
 
-def _unread(cluster: ClusterFacts) -> list["Text"]:
+def _unread(cluster: ClusterFacts) -> list[Text]:
     """Returns the reasons for missing values."""
     denied = [
         _text(f"{member.name}: {member.error}; see --user", style="yellow") for member in cluster.members if member.denied
@@ -252,7 +252,7 @@ def _unread(cluster: ClusterFacts) -> list["Text"]:
     ]
 
 
-def _alarms(cluster: ClusterFacts) -> list["Text"]:
+def _alarms(cluster: ClusterFacts) -> list[Text]:
     from raftkv.pb.rpc import AlarmType
 
     return [

@@ -115,7 +115,7 @@ def revoke_role(cli: CliContext, /, *, name: str, role: str) -> None:
     cli.show(ChangeDone(f"Role {role} is revoked from user {name}".encode(), response))
 
 
-async def _user(client: "Client", name: str, *, detail: bool) -> tuple[rpc.AuthUserGetResponse, list[RolePermissions]]:
+async def _user(client: Client, name: str, *, detail: bool) -> tuple[rpc.AuthUserGetResponse, list[RolePermissions]]:
     found = await client.user_get(name)
     return found, [RolePermissions(role, await client.role_get(role)) for role in found.roles] if detail else []
 

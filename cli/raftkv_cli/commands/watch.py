@@ -83,6 +83,6 @@ def _parse_line(words: Sequence[bytes]) -> dict[str, Any]:
     return _arguments(**context.params)
 
 
-async def _watch(cli: CliContext, client: "Client", arguments: dict[str, Any], program: Sequence[str]) -> None:
+async def _watch(cli: CliContext, client: Client, arguments: dict[str, Any], program: Sequence[str]) -> None:
     async with client.watch(**arguments) as stream:
         await follow(cli, stream, program)

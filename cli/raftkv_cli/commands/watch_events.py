@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from raftkv.client import Watch, WatchBatch
 
 
-async def follow(cli: CliContext, stream: "Watch", program: Sequence[str]) -> None:
+async def follow(cli: CliContext, stream: Watch, program: Sequence[str]) -> None:
     """Prints the events of a watch and runs the program for each, until the watch is cancelled. Raises the watch's errors."""
     _report_connection()
     async for batch in stream:
@@ -36,7 +36,7 @@ def _report_connection() -> None:
     logger.addHandler(logging.StreamHandler())
 
 
-def _show(cli: CliContext, batch: "WatchBatch") -> None:
+def _show(cli: CliContext, batch: WatchBatch) -> None:
     from raftkv_cli.formats.watch import WatchEvents
 
     if not batch.events:

@@ -46,7 +46,7 @@ async def watch_interactively(cli: CliContext, parse: LineParser) -> None:
 class _InteractiveWatches:
     """The open watches."""
 
-    def __init__(self, cli: CliContext, client: "Client", tasks: asyncio.TaskGroup, parse: LineParser) -> None:
+    def __init__(self, cli: CliContext, client: Client, tasks: asyncio.TaskGroup, parse: LineParser) -> None:
         self._cli = cli
         self._client = client
         self._tasks = tasks
@@ -79,7 +79,7 @@ class _InteractiveWatches:
             case _:
                 _print_error(f"Invalid command {os.fsdecode(line)} (only support watch)")
 
-    async def _follow(self, stream: "Watch", program: Sequence[str]) -> None:
+    async def _follow(self, stream: Watch, program: Sequence[str]) -> None:
         try:
             await follow(self._cli, stream, program)
         except RequestError as error:
@@ -94,7 +94,7 @@ def _print_error(text: str) -> None:
     sys.stderr.flush()
 
 
-def _read_lines(loop: asyncio.AbstractEventLoop, lines: "asyncio.Queue[bytes | Exception]") -> None:
+def _read_lines(loop: asyncio.AbstractEventLoop, lines: asyncio.Queue[bytes | Exception]) -> None:
     """Runs in a thread that may still be blocked in a read when the program ends, so it must hold no lock."""
     descriptor = sys.stdin.fileno()
     rest = b""

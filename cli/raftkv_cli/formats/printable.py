@@ -83,7 +83,7 @@ class Printable(ABC):
         """simple: the lines."""
 
     @abstractmethod
-    def fields(self) -> "Iterator[Field]":
+    def fields(self) -> Iterator[Field]:
         """fields: names and values."""
 
     def value(self) -> object:

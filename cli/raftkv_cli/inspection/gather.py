@@ -124,7 +124,7 @@ async def _alarms(cli: CliContext, *endpoints: str) -> tuple[Sequence[rpc.AlarmM
         return (), {"the alarms": str(error)}
 
 
-async def _query_each(cli: CliContext, endpoints: "Mapping[str, rpc.Member | None]") -> list[MemberFacts]:
+async def _query_each(cli: CliContext, endpoints: Mapping[str, rpc.Member | None]) -> list[MemberFacts]:
     async with asyncio.TaskGroup() as tasks:
         queries = [tasks.create_task(_query_member(cli, endpoint, member)) for endpoint, member in endpoints.items()]
     return [task.result() for task in queries]

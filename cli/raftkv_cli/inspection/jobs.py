@@ -67,7 +67,7 @@ async def inspect_closed_jobs(cli: CliContext, used_bytes: int) -> list[Finding]
     ]
 
 
-async def _stored_bytes(client: "Client", job: str) -> float:
+async def _stored_bytes(client: Client, job: str) -> float:
     """Of the current versions of its keys. Shards are most of them, and get a sample of their own."""
     from raftkv.recipes.requests import prefix_end
     from raftkv.server.state.jobs.keys import job_prefix

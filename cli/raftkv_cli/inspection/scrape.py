@@ -18,7 +18,7 @@ class Scrape:
     samples: Mapping[str, list[tuple[Labels, float]]]
 
     @classmethod
-    def parse(cls, text: str) -> "Scrape":
+    def parse(cls, text: str) -> Scrape:
         """Parses Prometheus' text format. Ignores lines that it cannot parse."""
         samples: dict[str, list[tuple[Labels, float]]] = {}
         for name, labels, value in _SAMPLE.findall(text):

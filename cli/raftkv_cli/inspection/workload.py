@@ -44,7 +44,7 @@ async def inspect_workload(cli: CliContext, cluster: ClusterFacts, prefix: bytes
     return sections
 
 
-async def _elections(client: "Client", prefix: bytes) -> Section:
+async def _elections(client: Client, prefix: bytes) -> Section:
     from raftkv.recipes.inventory import find
     from raftkv.recipes.key_names import ELECTION, LOCK
 
@@ -68,7 +68,7 @@ async def _elections(client: "Client", prefix: bytes) -> Section:
     return Section(("ELECTION OR LOCK", "LEADER", "WAITING", "PROCESS"), rows, note)
 
 
-async def _jobs(client: "Client", prefix: bytes) -> Section:
+async def _jobs(client: Client, prefix: bytes) -> Section:
     from raftkv_cli.formats.job import JobList
 
     jobs = [job for job in await client.jobs() if job.phase != pb.CLOSED and job.job.encode().startswith(prefix)]

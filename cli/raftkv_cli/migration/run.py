@@ -206,7 +206,7 @@ def _is_copy(copy: kv.KeyValue | None, original: kv.KeyValue | None) -> bool:
     return original is not None and copy.value == original.value and copy.lease in {original.lease, 0}
 
 
-async def _first_of(event: asyncio.Event, task: "asyncio.Task[None]") -> None:
+async def _first_of(event: asyncio.Event, task: asyncio.Task[None]) -> None:
     """Waits for the event. Raises if the task ends first."""
     async with asyncio.TaskGroup() as tasks:
         waiter = tasks.create_task(event.wait())

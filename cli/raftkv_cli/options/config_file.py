@@ -123,7 +123,7 @@ class _TextLoader(yaml.BaseLoader):
         self._sizes: dict[yaml.Node, int] = {}
         """The characters of each node with its aliases expanded. Nine lines of aliases can stand for a billion values."""
 
-    def compose_node(self, parent: yaml.Node | None, index: int) -> yaml.Node | None:
+    def compose_node(self, parent: yaml.Node | None, index: yaml.Node | int | None) -> yaml.Node:
         """Enforces the limits while the text is read."""
         self._depth += 1
         if self._depth > MAX_DEPTH + 1:

@@ -18,7 +18,7 @@ import signal
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -46,10 +46,7 @@ class HandOver(click.ClickException):
     """The work has been stopped so that another client can take over. The caller still has to release."""
 
 
-AnyHeld = TypeVar("AnyHeld", bound="Held")
-
-
-def reserve_grace(what: "Acquirable[AnyHeld]", grace_s: float) -> bool:
+def reserve_grace[AnyHeld: Held](what: Acquirable[AnyHeld], grace_s: float) -> bool:
     """Lengthens the lease by the time that a program may need to end. Call it before `acquire`.
 
     A waiting client has no program, so its lease ends one TTL after its connection. Returns whether `claim_grace` must undo that.
@@ -60,21 +57,21 @@ def reserve_grace(what: "Acquirable[AnyHeld]", grace_s: float) -> bool:
     return only_while_waiting
 
 
-async def claim_grace(held: "Held") -> None:
+async def claim_grace(held: Held) -> None:
     """Makes the lease independent of its connection. Call it before the program starts. Raises LostError."""
     session = held._session  # noqa: SLF001
     await session.run(held.name, cast("WaitingKV", held.store).outlast_connection(held.lease, session.ttl))
     held.check()
 
 
-async def release(held: "Held") -> None:
+async def release(held: Held) -> None:
     """Also ends the lease, so that the next campaign waits with one that ends with its connection."""
     if await held.release_in_time():
         await held._session.close()  # noqa: SLF001
 
 
-async def acquire(
-    what: "Acquirable[AnyHeld]", signals: SignalQueue, timeout_s: float | None, health: HealthCheck | None
+async def acquire[AnyHeld: Held](
+    what: Acquirable[AnyHeld], signals: SignalQueue, timeout_s: float | None, health: HealthCheck | None
 ) -> AnyHeld:
     """Waits until the lock or the leadership is acquired, and prints the key that it waits for to stderr.
 
@@ -114,7 +111,9 @@ async def acquire(
             raise click.exceptions.Exit(KILLED_BY + received[0]) from None
 
 
-async def _acquire_while_healthy(what: "Acquirable[AnyHeld]", timeout_s: float | None, health: HealthCheck) -> AnyHeld:
+async def _acquire_while_healthy[AnyHeld: Held](
+    what: Acquirable[AnyHeld], timeout_s: float | None, health: HealthCheck
+) -> AnyHeld:
     """Waits in the queue only while the check passes. Checks again at its turn, because the last result may be an interval old."""
     clock = asyncio.get_running_loop().time
     end = clock() + (inf if timeout_s is None else timeout_s)
@@ -132,7 +131,9 @@ async def _acquire_while_healthy(what: "Acquirable[AnyHeld]", timeout_s: float |
             await held.release()
 
 
-async def _acquire_unless_check_fails(what: "Acquirable[AnyHeld]", timeout_s: float, health: HealthCheck) -> AnyHeld | None:
+async def _acquire_unless_check_fails[AnyHeld: Held](
+    what: Acquirable[AnyHeld], timeout_s: float, health: HealthCheck
+) -> AnyHeld | None:
     async def until_failure() -> None:
         while await health.passes_next():
             pass
@@ -148,7 +149,7 @@ async def _acquire_unless_check_fails(what: "Acquirable[AnyHeld]", timeout_s: fl
     return None
 
 
-async def hold_until_signal(held: "Held", signals: SignalQueue, health: HealthCheck | None) -> None:
+async def hold_until_signal(held: Held, signals: SignalQueue, health: HealthCheck | None) -> None:
     """Waits for a signal. Raises click.ClickException if the hold is lost first, or HandOver."""
     over = asyncio.Event()
     with signals.handled_by(lambda _: over.set()):
@@ -156,7 +157,7 @@ async def hold_until_signal(held: "Held", signals: SignalQueue, health: HealthCh
             await over.wait()
 
 
-async def run(held: "Held", signals: SignalQueue, program: Program, keep_lock: KeepLock, health: HealthCheck | None) -> int:
+async def run(held: Held, signals: SignalQueue, program: Program, keep_lock: KeepLock, health: HealthCheck | None) -> int:
     """Runs the program while it is held; returns its exit code.
 
     Raises click.ClickException if the hold is lost first, or HandOver; the program has been terminated then.
@@ -180,7 +181,7 @@ async def run(held: "Held", signals: SignalQueue, program: Program, keep_lock: K
 
 
 @asynccontextmanager
-async def _stopped_by(stop: Callable[[], None], held: "Held", health: HealthCheck | None) -> AsyncIterator[None]:
+async def _stopped_by(stop: Callable[[], None], held: Held, health: HealthCheck | None) -> AsyncIterator[None]:
     """Calls `stop` when the work in the block must end, and raises the reason after the block."""
     reasons: list[str] = []
 
@@ -225,7 +226,7 @@ async def _in_background(checks: Coroutine[Any, Any, None], *, then: Callable[[]
 
 
 @asynccontextmanager
-async def kept_alive(client: "Client", lease: int, delay_s: float) -> AsyncIterator[None]:
+async def kept_alive(client: Client, lease: int, delay_s: float) -> AsyncIterator[None]:
     """Keeps the lease of a killed holder alive during the block and the lock delay, if the cluster is reachable; then revokes it."""
     from raftkv.errors import RaftKVError
 
@@ -237,13 +238,13 @@ async def kept_alive(client: "Client", lease: int, delay_s: float) -> AsyncItera
     await adopted.close()
 
 
-def raise_if_lost(held: "Held") -> None:
+def raise_if_lost(held: Held) -> None:
     """Raises click.ClickException if the hold is lost."""
     if held.lost.is_set():
         raise click.ClickException(f"session expired: {held.name} is lost: {held.lost_reason}")
 
 
-def _warn(held: "Held") -> None:
+def _warn(held: Held) -> None:
     if held.ended.is_set():
         return
     _report(f"{held.name}: renewal fails; lost in {held.remaining:.1f} s unless it succeeds")

@@ -18,7 +18,7 @@ from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from types import FrameType, TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from raftkv.clock import SystemClock
 from raftkv_cli.main import INTERRUPTED, exit_immediately
@@ -31,13 +31,12 @@ BLOCKED_LOOP_S = 1.0
 
 Listener = Callable[[int], object]
 Handler = Callable[[int, FrameType | None], object]
-T = TypeVar("T")
 
 _interrupt_handlers: list[Handler] = []
 """The handlers of Ctrl-C, the innermost last. They are here even if SIGINT is ignored, as in a shell's background job."""
 
 
-def run_interruptible(
+def run_interruptible[T](
     coroutine: Coroutine[Any, Any, T], *, loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None
 ) -> T:
     """Runs a coroutine like asyncio.run. Raises KeyboardInterrupt after Ctrl-C, once the coroutine has cleaned up.
@@ -137,7 +136,7 @@ class _CtrlC:
         self._loop: asyncio.AbstractEventLoop
         self._task: asyncio.Task[Any] | None
 
-    async def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Runs the coroutine, and cancels it on Ctrl-C."""
         self._loop = asyncio.get_running_loop()
         self._task = asyncio.current_task()

@@ -29,7 +29,7 @@ class Budget:
             return True
         return self._deadline is not None and self.clock is not None and self.clock.now() >= self._deadline
 
-    def at_most(self, steps: int | None) -> "Budget":
+    def at_most(self, steps: int | None) -> Budget:
         """Returns a budget with the same deadline and no more than these steps; None: no further limit."""
         limited = copy(self)
         limited.max_steps = min((limit for limit in (self.max_steps, steps) if limit is not None), default=None)

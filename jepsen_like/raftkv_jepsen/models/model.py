@@ -74,7 +74,7 @@ class Model(ABC):
         """Returns whether `part` may be used, because no operation involves several objects."""
         return True
 
-    def goals(self, required: "Sequence[Window]", optional: "Sequence[Window]") -> "list[State] | None":  # noqa: ARG002
+    def goals(self, required: Sequence[Window], optional: Sequence[Window]) -> list[State] | None:  # noqa: ARG002
         """Returns for each return a state that must still be reached; ANY if nothing is known. None: the model has no goals.
 
         The goal of return `r` must be ahead of all configurations that have not passed `r`. `required` is in the order of the
@@ -86,7 +86,7 @@ class Model(ABC):
         """Returns whether the goal may be reachable from the state."""
         return True
 
-    def demands(self, required: Sequence[tuple[Action, int]], optional: Sequence[Action]) -> "dict[Action, int] | None":  # noqa: ARG002
+    def demands(self, required: Sequence[tuple[Action, int]], optional: Sequence[Action]) -> dict[Action, int] | None:  # noqa: ARG002
         """Returns for each of `optional` the last return that it can influence. `required` has pairs of an action and its
         position among the returns.
 

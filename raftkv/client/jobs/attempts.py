@@ -49,7 +49,7 @@ class AgentStart(NamedTuple):
         """None: unknown, as under another launcher."""
         try:
             return cls(*map(int, os.environ.get(AGENT_START, "").split(",")[: len(cls._fields)]))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return None
 
 

@@ -65,7 +65,7 @@ class JobConfig:
         """Deletes a value. The arguments are those of `set`."""
         await self._write(name, Delete(self._key(name)), revision=revision, token=token)
 
-    async def watch(self) -> AsyncGenerator[dict[str, Setting], None]:
+    async def watch(self) -> AsyncGenerator[dict[str, Setting]]:
         """Yields all values now and after each change. A slow reader may miss intermediate states, but not the latest."""
         while True:
             response = await self._range()

@@ -186,7 +186,7 @@ async def _connect(link: str) -> str:
             continue
         except OSError as error:
             return os.strerror(error.errno) if error.errno else str(error)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return "not an address"
         return ""
     return f"no response within {ATTEMPTS * CONNECT_S:g} s"

@@ -228,5 +228,5 @@ class Options:
         text = self.text(name) or option.default
         try:
             return option.type.parse(text) if text else None
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise ConfigError(f"{self._label(name)}={text}: write {option.type.advice}") from None

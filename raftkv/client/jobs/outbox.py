@@ -37,7 +37,7 @@ Send = Callable[[], Awaitable[Any]]
 
 class _Report(NamedTuple):
     send: Send
-    result: "asyncio.Future[Any]"
+    result: asyncio.Future[Any]
     """Cancelled when its sender no longer waits."""
 
 
@@ -110,7 +110,7 @@ class Outbox:
         if failure is not None:
             raise failure
 
-    def _put(self, send: Send) -> "asyncio.Future[Any]":
+    def _put(self, send: Send) -> asyncio.Future[Any]:
         report = _Report(send, self._dispatcher.loop.create_future())
         self._reports.append(report)
         if self._empty.is_set():

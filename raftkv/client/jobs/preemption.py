@@ -348,7 +348,7 @@ class Preemption:
         while not self._closed:
             try:
                 response = await self._calls.call(change(name), request)
-            except (RoundOverError, JobNotFoundError):
+            except RoundOverError, JobNotFoundError:
                 self._end()
                 return
             except RaftKVError:

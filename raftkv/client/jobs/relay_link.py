@@ -23,7 +23,7 @@ from weakref import WeakValueDictionary
 from google.protobuf.message import Message
 
 from raftkv.client.jobs import relay_frames as frames
-from raftkv.client.jobs.calls import RELAYED, Answered, JobClient, JobStatusWatch
+from raftkv.client.jobs.calls import RELAYED, JobClient, JobStatusWatch
 from raftkv.client.lease import HeldLease
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.client.transport.method import Method, Repeat
@@ -146,14 +146,14 @@ class RelayLink:
         self._for_good = True
         self._set_bypassed(bypassed=True)
 
-    def add_watch(self, watch: "RelayedStatusWatch") -> None:
+    def add_watch(self, watch: RelayedStatusWatch) -> None:
         """Passes the status on to a watch, from the current one on."""
         self._watches[watch] = None
         watch.use_stream(wanted=self.bypassed)
         if self._status is not None and not self.bypassed:
             watch.take(self._status)
 
-    def remove_watch(self, watch: "RelayedStatusWatch") -> None:
+    def remove_watch(self, watch: RelayedStatusWatch) -> None:
         """Ends `add_watch`. Idempotent."""
         self._watches.pop(watch, None)
 
@@ -183,13 +183,13 @@ class RelayLink:
             connection.close()
             raise
 
-    def _ping(self, waiting: "asyncio.Future[_Result] | None" = None) -> None:
+    def _ping(self, waiting: asyncio.Future[_Result] | None = None) -> None:
         """`waiting`: the result of a call, until which the pings go on."""
         if not self.bypassed:
             self._connection.send(frames.PING)
             self._await_frame(self._frames, _TURNS, waiting)
 
-    def _await_frame(self, before: int, turns: int, waiting: "asyncio.Future[_Result] | None") -> None:
+    def _await_frame(self, before: int, turns: int, waiting: asyncio.Future[_Result] | None) -> None:
         if waiting is not None and waiting.done():
             return
         if self._frames != before:
@@ -296,7 +296,9 @@ class RelayedCalls:
             )
         return self._link
 
-    async def call(self, method: Method[Answered], request: Message, *, timeout: float | None = None) -> Answered:
+    async def call[Answered: Message](
+        self, method: Method[Answered], request: Message, *, timeout: float | None = None
+    ) -> Answered:
         """As `Client.call`."""
         name, link = method.path.rpartition("/")[2], self.link()
         if name not in RELAYED:

@@ -92,7 +92,7 @@ class Rendezvous:
         """The nodes of a round, by rank; 0: the last round. Its `round` is 0 if there is none."""
         return await self._calls.call(WORLD, pb.WorldRequest(job=self.job, round=round_number))
 
-    async def close(self, reason: str = "", *, outcome: "pb.Outcome" = pb.CANCELED) -> pb.JobStatus:
+    async def close(self, reason: str = "", *, outcome: pb.Outcome = pb.CANCELED) -> pb.JobStatus:
         """Closes the job; its nodes get the reason. Raises JobNotFoundError."""
         return await self._request("Close", pb.CloseRequest(job=self.job, reason=reason, outcome=outcome))
 
@@ -147,7 +147,7 @@ class Rendezvous:
         workers: int = 0,
         role: str = "",
         command: str = "",
-    ) -> "Participant":
+    ) -> Participant:
         """A node of the job, for `async with`.
 
         Args:
@@ -249,7 +249,7 @@ class Rendezvous:
         response = await self._calls.call(STEPS, pb.StepsRequest(job=self.job, limit=whole("limit", limit)))
         return response.jobs[0] if response.jobs else pb.JobSteps(job=self.job)
 
-    async def watch_steps(self, *, interval: float = 1.0, limit: int = 0) -> AsyncGenerator[pb.JobSteps, None]:
+    async def watch_steps(self, *, interval: float = 1.0, limit: int = 0) -> AsyncGenerator[pb.JobSteps]:
         """Yields the same every `interval` seconds, across lost connections and leader changes."""
         request = pb.StepsRequest(
             job=self.job, limit=whole("limit", limit), interval_ms=round(seconds("interval", interval) * 1000)

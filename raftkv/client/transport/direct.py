@@ -109,9 +109,9 @@ class DirectConnection:
                 if not (data := self._socket.recv(READ_BYTES)):
                     return False
                 self._frames += self._reader.feed(data)
-        except (BlockingIOError, ssl.SSLWantReadError):
+        except BlockingIOError, ssl.SSLWantReadError:
             return self._usable
-        except (OSError, FramingError):
+        except OSError, FramingError:
             return False
 
     def unary(self, call: UnaryCall, now: Callable[[], float], deadline: float) -> CallResult:
@@ -126,7 +126,7 @@ class DirectConnection:
         try:
             self._send(stream, call)
             return self._receive_response(stream, now, deadline)
-        except (ConnectionBrokenError, TimeoutError):
+        except ConnectionBrokenError, TimeoutError:
             self.close()
             raise
         except (OSError, FramingError) as error:

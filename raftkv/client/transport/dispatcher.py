@@ -32,7 +32,7 @@ from raftkv.client.transport.endpoint_policy import MAX_PAUSE_S, EndpointPolicy,
 from raftkv.client.transport.http2 import Http2Channel
 from raftkv.client.transport.leader_wait import LeaderWait
 from raftkv.client.transport.lease_keepalive import KeepaliveStream
-from raftkv.client.transport.method import AUTHENTICATE, MEMBER_LIST, STATUS, UPDATE, Method, Repeat, Response, needs_quorum
+from raftkv.client.transport.method import AUTHENTICATE, MEMBER_LIST, STATUS, UPDATE, Method, Repeat, needs_quorum
 from raftkv.client.transport.nearest import measure_connects
 from raftkv.client.transport.reconnecting_stream import NEEDS_LEADER, BackgroundTasks, StreamContext
 from raftkv.client.transport.resolver import Endpoints, Resolve
@@ -160,7 +160,7 @@ class CallDispatcher:
         """Whether a call has needed a quorum since a probe last found a learner. Any thread may set it."""
         self.loop_ends = False
         """Whether the event loop is about to close, so that the leases are being revoked."""
-        self._loop_end: AsyncGenerator[None, None] | None = None
+        self._loop_end: AsyncGenerator[None] | None = None
         self._credentials = credentials
         self.background = BackgroundTasks(self.loop)
         self._endpoints = Endpoints(endpoints, resolve, rng, self.background)
@@ -204,7 +204,7 @@ class CallDispatcher:
         `asyncio.run` closes all asynchronous generators first, so a generator that waits at its `yield` notices the end.
         """
 
-        async def wait() -> AsyncGenerator[None, None]:
+        async def wait() -> AsyncGenerator[None]:
             try:
                 yield
             finally:
@@ -221,7 +221,7 @@ class CallDispatcher:
         """Replaces the endpoints, but keeps the current one if it is among the new."""
         self._endpoints.replace(endpoints)
 
-    async def call(
+    async def call[Response: Message](
         self,
         method: Method[Response],
         request: Message,
@@ -262,7 +262,7 @@ class CallDispatcher:
             invalid = RequestError(f"the response is not a valid {method.response.__name__}: {error}", code=Code.INTERNAL)
             raise failures.rejected(invalid) from error
 
-    def seeks_leader(self, method: Method[Response], request: Message, metadata: Metadata) -> bool:
+    def seeks_leader[Response: Message](self, method: Method[Response], request: Message, metadata: Metadata) -> bool:
         """Whether a member without a leader should reject a call. Any thread may call this."""
         return len(self._endpoints.all) > 1 and needs_quorum(method.path, request, metadata)
 

@@ -32,7 +32,7 @@ class ServerAddress:
     host: str
     port: int
     tls: bool = False
-    others: "tuple[ServerAddress, ...]" = field(default=(), compare=False, repr=False)
+    others: tuple[ServerAddress, ...] = field(default=(), compare=False, repr=False)
     """The client's other endpoints, which are tried if this one is slow to connect."""
     address: str = field(default="", repr=False)
     """One of several IP addresses of `host`, to which connections go (`resolver`). TLS still verifies `host`."""
@@ -138,7 +138,7 @@ def address_family(host: str) -> socket.AddressFamily | None:
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     try:
         socket.inet_pton(family, address)
-    except (OSError, ValueError):  # ValueError: an invalid character
+    except OSError, ValueError:  # ValueError: an invalid character
         return None
     return family
 

@@ -55,15 +55,15 @@ def fail(future: Future[Any], error: Exception) -> None:
 class ExchangeConnection(Protocol):
     """The methods of the connection that a stream uses."""
 
-    def pump(self, exchange: "Exchange") -> None:
+    def pump(self, exchange: Exchange) -> None:
         """Sends as much as the flow-control windows allow."""
         ...
 
-    def credit(self, exchange: "Exchange", size: int) -> None:
+    def credit(self, exchange: Exchange, size: int) -> None:
         """Returns `size` bytes to the stream's window, so that the server may send more."""
         ...
 
-    def cancel(self, exchange: "Exchange") -> None:
+    def cancel(self, exchange: Exchange) -> None:
         """Resets the stream."""
         ...
 
@@ -145,7 +145,7 @@ class UnaryExchange(Exchange):
 
     __slots__ = ("_call", "_messages", "outcome")
 
-    def __init__(self, call: UnaryCall, outcome: "Future[CallResult]", max_message_bytes: int) -> None:
+    def __init__(self, call: UnaryCall, outcome: Future[CallResult], max_message_bytes: int) -> None:
         super().__init__(max_message_bytes)
         self._call = call
         self._messages: list[bytes] = []
@@ -274,7 +274,7 @@ class StreamExchange(Exchange):
         _wake(self._room)
 
 
-def _wake(waiter: "Future[None] | None") -> None:
+def _wake(waiter: Future[None] | None) -> None:
     if waiter is not None and not waiter.done():
         waiter.set_result(None)
 

@@ -35,7 +35,7 @@ BROKEN_STREAM = re.compile(r"Stream removed|Received RST_STREAM|Internal error f
 """How grpcio's texts begin if a call ends without a status from the server, and has another code than UNAVAILABLE."""
 
 
-async def dial(endpoint: ServerAddress, options: DialOptions) -> "GrpcioConnection":
+async def dial(endpoint: ServerAddress, options: DialOptions) -> GrpcioConnection:
     """Returns a ready connection. The caller sets the timeout. Raises ConnectionBrokenError (not sent), OSError."""
     channel: Any = _open_channel(endpoint, options)
     try:
@@ -135,7 +135,7 @@ class GrpcioConnection:
         finally:
             self.calls.discard(rpc)
 
-    async def stream(self, path: str, metadata: Metadata) -> "GrpcioStream":
+    async def stream(self, path: str, metadata: Metadata) -> GrpcioStream:
         """As `Channel.stream`."""
         self._check_open()
         requests = _Requests()

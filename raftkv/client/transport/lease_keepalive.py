@@ -45,7 +45,7 @@ class KeepaliveStream:
         self.grace_passed = Signal(lambda: self._loop.time() + suspended_s() >= self._grace_ends_at)
         """Set while the stream has been interrupted for longer than `disconnect_grace`, so that its leases may have ended."""
 
-    def add(self, lease: "LeaseRenewer") -> None:
+    def add(self, lease: LeaseRenewer) -> None:
         """Adds a lease, which then calls `renew`. Raises ClientClosedError, and ValueError if the lease is already on the stream."""
         if self._closed:
             raise ClientClosedError
@@ -55,7 +55,7 @@ class KeepaliveStream:
         self._bind(lease.id)
         self._stream.keep_open()
 
-    def remove(self, lease: "LeaseRenewer") -> None:
+    def remove(self, lease: LeaseRenewer) -> None:
         """Removes a lease. Idempotent."""
         if self._leases.get(lease.id) is lease:
             del self._leases[lease.id]

@@ -1,15 +1,13 @@
 """The gRPC methods that the client calls, and whether a request may be sent again after a failure."""
 
 from enum import Enum
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from google.protobuf.message import Message
 
 from raftkv.client.transport.channel import Metadata
 from raftkv.pb import rpc
 from raftkv.pb.update import UpdateResponse
-
-Response = TypeVar("Response", bound=Message)
 
 
 class Repeat(Enum):
@@ -23,7 +21,7 @@ class Repeat(Enum):
     """The server cannot distinguish a retry from a second request."""
 
 
-class Method(NamedTuple, Generic[Response]):
+class Method[Response: Message](NamedTuple):
     """A method with one request and one response."""
 
     path: str

@@ -39,7 +39,7 @@ class BackgroundTasks:
         self._stopped = False
         forked.keep_in_child(self)
 
-    def start(self, work: Coroutine[Any, Any, None], name: str) -> "asyncio.Task[None] | None":
+    def start(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None] | None:
         """Runs `work` until it ends or `stop` cancels it. Returns None if `stop` was called before."""
         if self._stopped:
             work.close()

@@ -107,7 +107,7 @@ class Endpoints:
     async def _add_returned(self, resolve: Resolve, name: ServerAddress, peer_of: PeerOf) -> None:
         try:
             servers = await resolve(name)
-        except (OSError, UnicodeError, RuntimeError):
+        except OSError, UnicodeError, RuntimeError:
             return
         finally:
             self._searching.discard(name)

@@ -141,7 +141,7 @@ class Subscription:
         self,
         create: rpc.WatchCreateRequest,
         *,
-        on_room: "Callable[[Subscription], None]",
+        on_room: Callable[[Subscription], None],
         newest: Callable[[], Awaitable[rpc.ResponseHeader]],
         buffer_bytes: int = BUFFER_BYTES,
     ) -> None:

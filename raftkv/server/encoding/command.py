@@ -83,7 +83,7 @@ def parse_head(data: bytes) -> CommandHead | None:
         if head.tag not in (_PUT_TAG, _TXN_TAG) or head.auth_revision > _MAX_UINT64:
             return None
         length, at = read_varint(data, at + 1)
-    except (IndexError, UnicodeDecodeError):
+    except IndexError, UnicodeDecodeError:
         return None
     head.at = at
     return head if at + length == len(data) else None

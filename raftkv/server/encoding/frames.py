@@ -155,7 +155,7 @@ def decode_plain(data: bytes) -> PlainMessage | None:
     """Decodes a frame. None: protobuf must do it."""
     try:
         return _decode(data)
-    except (IndexError, _OtherFrameError):
+    except IndexError, _OtherFrameError:
         return None
 
 

@@ -48,7 +48,7 @@ async def whole_body(request: BaseRequest, limit: int) -> bytes:
                 if size > limit:
                     raise too_large(size, limit)
                 chunks.append(chunk)
-    except (TimeoutError, RequestPayloadError):
+    except TimeoutError, RequestPayloadError:
         raise RequestAbortedError from None
     return b"".join(chunks)
 
@@ -122,7 +122,7 @@ class JsonSplitter:
         self._incomplete.clear()
         return rest
 
-    def _ends_value(self, found: "re.Match[bytes]") -> bool:
+    def _ends_value(self, found: re.Match[bytes]) -> bool:
         byte: Any = found[0]
         if self._in_string:
             if found.start() == self._escaped:

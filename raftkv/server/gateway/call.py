@@ -10,7 +10,7 @@ from concurrent.futures import Executor
 from contextlib import aclosing, nullcontext
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from aiohttp.web import BaseRequest, StreamResponse
 from google.protobuf.message import Message
@@ -34,8 +34,6 @@ from raftkv.server.gateway.status import HTTP_STATUS, error_body, error_line
 from raftkv.server.http2.options import Hooks
 from raftkv.server.rpc.method import Call, Kind, RpcResponse
 from raftkv.wire import too_large
-
-T = TypeVar("T")
 
 LARGE_BYTES: Final = 32 * 1024
 """Larger messages are converted in a thread, because they would block the event loop for a millisecond or more."""
@@ -168,7 +166,7 @@ class GatewayCall:
         self._check_size(len(call.body))
         return message
 
-    async def _read_stream(self) -> "JsonRequestIterator":
+    async def _read_stream(self) -> JsonRequestIterator:
         """Reads a stream of requests. As in etcd, only an error in the first one is sent to the client; later errors end the
         stream.
         """
@@ -200,7 +198,7 @@ class GatewayCall:
             size = len(message)
         return await self._run_in_thread(size, lambda: self._route.write(message))
 
-    async def _run_in_thread(self, size: int, work: Callable[[], T]) -> T:
+    async def _run_in_thread[T](self, size: int, work: Callable[[], T]) -> T:
         if size <= LARGE_BYTES:
             return work()
         return await self._loop.run_in_executor(self._dependencies.worker, work)

@@ -42,7 +42,7 @@ class _Field(NamedTuple):
     repeated: bool
     scalar: Scalar | None
     """None for messages."""
-    decoder: "Callable[[], MessageDecoder]"
+    decoder: Callable[[], MessageDecoder]
     """Returns the decoder of the message type. Resolved late, because types can contain themselves."""
 
 

@@ -4,14 +4,12 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, nullcontext
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
 from raftkv.errors import RequestError, UnavailableError
 from raftkv.server.rpc.method import RpcResponse
-
-E = TypeVar("E", bound=BaseException)
 
 MAX_QUEUED_BYTES: Final = 64 * 1024
 """Unread data above which the handler is paused."""
@@ -104,7 +102,7 @@ class GatewayResponseStream:
         _wake(self._arrived)
 
 
-def drop_frames(error: E) -> E:
+def drop_frames[E: BaseException](error: E) -> E:
     """Removes the traceback and the context of an error that is not logged.
 
     A stream, a request's body and a TaskGroup keep their error, and its frames refer to them. That cycle would keep the call and
@@ -119,6 +117,6 @@ def _cost(response: RpcResponse) -> int:
     return RESPONSE_OVERHEAD_BYTES + int(size)
 
 
-def _wake(waiter: "asyncio.Future[None] | None") -> None:
+def _wake(waiter: asyncio.Future[None] | None) -> None:
     if waiter is not None and not waiter.done():
         waiter.set_result(None)

@@ -207,7 +207,7 @@ class ServerCall(ABC):
         self._result = result
         result.add_done_callback(self._send_result)
 
-    def _send_result(self, reply: "asyncio.Future[RpcResponse] | Reply[RpcResponse]") -> None:
+    def _send_result(self, reply: asyncio.Future[RpcResponse] | Reply[RpcResponse]) -> None:
         stream, transport = self._stream, self._transport
         try:
             response = reply.result()

@@ -48,11 +48,11 @@ class ConnectionLimiter:
         return len(self._connections)
 
     @property
-    def connections(self) -> "list[ProtocolDetector]":
+    def connections(self) -> list[ProtocolDetector]:
         """The open connections."""
         return list(self._connections)
 
-    def admit(self, connection: "ProtocolDetector") -> bool:
+    def admit(self, connection: ProtocolDetector) -> bool:
         """Counts a connection. Returns False if there are too many. Idempotent."""
         if connection not in self._connections:
             limit = self.shared.options.max_connections
@@ -64,7 +64,7 @@ class ConnectionLimiter:
             self._empty.clear()
         return True
 
-    def new_connection(self, tls: ServerTLS) -> "ProtocolDetector | None":
+    def new_connection(self, tls: ServerTLS) -> ProtocolDetector | None:
         """Returns the protocol for a connection that starts its TLS handshake, or None if there are too many."""
         if self.handshakes >= self.shared.options.max_handshakes:
             return None
@@ -79,7 +79,7 @@ class ConnectionLimiter:
         if self._throttle.allows(reason):
             log.warning("client connection rejected", address=str(address), reason=reason)
 
-    def release(self, connection: "ProtocolDetector") -> None:
+    def release(self, connection: ProtocolDetector) -> None:
         """Removes a closed connection. Idempotent."""
         self._connections.discard(connection)
         if not self._connections:

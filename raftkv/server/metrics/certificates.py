@@ -102,7 +102,7 @@ class _ExpiringFiles:
                 known = self._known.get(file)
                 if known is None or known[0] != changed:
                     known = self._known[file] = (changed, self._parse(file.read_bytes()))
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 continue
             yield use, file, known[1]
 

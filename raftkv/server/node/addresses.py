@@ -81,7 +81,7 @@ def own_address() -> str:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
             interface_request = fcntl.ioctl(any_socket, SIOCGIFADDR, struct.pack("256s", interface.encode()))
         return socket.inet_ntoa(interface_request[20:24])
-    except (OSError, StopIteration):
+    except OSError, StopIteration:
         return socket.gethostname()
 
 

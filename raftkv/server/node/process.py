@@ -128,7 +128,7 @@ class _Process:
                     await asyncio.to_thread(self._recorder.close)
         log.info("stopped")
 
-    async def _run_node(self, engine: RocksEngine, storage: StorageThread, stop_requested: "asyncio.Future[None]") -> None:
+    async def _run_node(self, engine: RocksEngine, storage: StorageThread, stop_requested: asyncio.Future[None]) -> None:
         config = self._config
         check_mark(config.directory)
         async with asyncio.TaskGroup() as tasks:
@@ -170,7 +170,7 @@ class _Process:
             node.replica.failed.result()
 
     async def _serve(
-        self, node: Node, clients: ClientServer, stop_requested: "asyncio.Future[None]", tasks: asyncio.TaskGroup
+        self, node: Node, clients: ClientServer, stop_requested: asyncio.Future[None], tasks: asyncio.TaskGroup
     ) -> None:
         node.start()
         node.authentication.passwords.start()
@@ -203,7 +203,7 @@ class _Process:
                 await node.peers.listen(url.host, url.port, node.replica, secure=url.scheme == "https")
         node.replica.start(node.peers)
 
-    async def _listen_to_clients(self, node: Node, clients: ClientServer, enabling: "asyncio.Task[None] | None" = None) -> None:
+    async def _listen_to_clients(self, node: Node, clients: ClientServer, enabling: asyncio.Task[None] | None = None) -> None:
         config, settings = self._config, node.replica.settings
         if enabling is not None:
             await until_protected(node.replica, enabling)

@@ -15,7 +15,7 @@ class Address(NamedTuple):
     secure: bool
 
     @classmethod
-    def of(cls, url: str) -> "Address":
+    def of(cls, url: str) -> Address:
         """Parses a URL, `host:port` or `[::1]:port`.
 
         Raises:

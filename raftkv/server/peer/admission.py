@@ -161,7 +161,7 @@ class Admission:
         try:
             async with asyncio.timeout(HELLO_TIMEOUT_S):
                 hello, members, index = await request_members(reader, writer)
-        except (PeerError, OSError, EOFError):  # TimeoutError is an OSError
+        except PeerError, OSError, EOFError:  # TimeoutError is an OSError
             return False
         finally:
             writer.close()

@@ -53,7 +53,7 @@ class LinkOwner(Protocol):
     sent_bytes: Counter[int]
     disconnects: Counter[int]
 
-    def hello(self, target: int, purpose: "pb.Hello.Purpose", refusal: str = "") -> bytes: ...
+    def hello(self, target: int, purpose: pb.Hello.Purpose, refusal: str = "") -> bytes: ...
     def shares_history(self, hello: pb.Hello) -> bool: ...
     def receives_from(self, node_id: int) -> bool: ...
     def unreachable_but_alive(self, node_id: int, url: str) -> None: ...
@@ -154,7 +154,7 @@ class Link:
             await asyncio.wait([self._pause], timeout=delay)
             delay = min(delay * 2, LAST_RETRY_S)
 
-    async def _connect(self, connection: "_Outbound") -> None:
+    async def _connect(self, connection: _Outbound) -> None:
         """Returns when the member has accepted this node."""
         await self._owner.dialler.connect(self.url, connection)
         try:

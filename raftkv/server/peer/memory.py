@@ -19,7 +19,7 @@ class MemoryNetwork:
         self._cut: set[tuple[int, int]] = set()
         self._expelled: dict[int, frozenset[int]] = {}
 
-    def join(self, node_id: int, receiver: TransportHandler) -> "MemoryTransport":
+    def join(self, node_id: int, receiver: TransportHandler) -> MemoryTransport:
         """Connects a replica, in place of an earlier one with that id."""
         self._receivers[node_id] = receiver
         return MemoryTransport(self, node_id)

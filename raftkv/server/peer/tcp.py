@@ -239,7 +239,7 @@ class TcpTransport:
 
     # --- used by the connections ---
 
-    def hello(self, target: int, purpose: "pb.Hello.Purpose", refusal: str = "") -> bytes:
+    def hello(self, target: int, purpose: pb.Hello.Purpose, refusal: str = "") -> bytes:
         """This node's encoded Hello to `target`."""
         return pb.Hello(
             protocol=PROTOCOL,

@@ -21,7 +21,7 @@ class TermRuns:
         self.terms = [term]
 
     @classmethod
-    def read(cls, term_at: Callable[[int], int], first: int, last: int) -> "TermRuns":
+    def read(cls, term_at: Callable[[int], int], first: int, last: int) -> TermRuns:
         """Finds the runs in [first, last] with few calls of `term_at`: one bisection per run."""
         runs = cls(first, term_at(first))
         index = first

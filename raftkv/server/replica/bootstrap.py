@@ -137,5 +137,5 @@ def _shown(urls: set[str]) -> str:
     return ", ".join(sorted(urls))
 
 
-def _first_eight(digest: "hashlib._Hash") -> int:
+def _first_eight(digest: hashlib._Hash) -> int:
     return int.from_bytes(digest.digest()[:8], "big")

@@ -48,7 +48,7 @@ class DiskMaintenance:
         self._archives = 0
         self._defragmenting: list[Reply[None]] = []
 
-    async def archive(self, *, etcd_format: bool = False) -> AsyncGenerator[list[Blob], None]:
+    async def archive(self, *, etcd_format: bool = False) -> AsyncGenerator[list[Blob]]:
         """The current state as a file in etcd's format (raftkv.server.replica.backup.etcd_snapshot) or our own
         (raftkv.server.storage.snapshot_file), including every write that was acknowledged before the call.
         """

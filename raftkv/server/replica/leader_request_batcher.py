@@ -7,7 +7,6 @@ So only use it for requests that are safe to repeat (raftkv.server.replica.leade
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from google.protobuf.message import DecodeError
 
@@ -16,15 +15,12 @@ from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.threshold import Threshold
 
-Item = TypeVar("Item")
-Answer = TypeVar("Answer")
-
 MAX_BATCH_BYTES: Threshold = 1024 * 1024
 """A batch ends with the item that reaches this size."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BatchSettings(Generic[Item, Answer]):
+class BatchSettings[Item, Answer]:
     """The limits of a batch."""
 
     kind: PeerMethod
@@ -44,7 +40,7 @@ class BatchSettings(Generic[Item, Answer]):
     """The result of items that would have held back the others. They are sent again, in a batch of their own."""
 
 
-class LeaderRequestBatcher(Generic[Item, Answer]):
+class LeaderRequestBatcher[Item, Answer]:
     """Batches one kind of request."""
 
     def __init__(self, call_leader: Callable[[int, bytes], Reply[bytes]], batching: BatchSettings[Item, Answer]) -> None:
@@ -119,7 +115,7 @@ class LeaderRequestBatcher(Generic[Item, Answer]):
         if error is None:
             try:
                 answers = self._batching.unpack(answer.result())
-            except (RequestError, DecodeError):
+            except RequestError, DecodeError:
                 answers = ()
             if len(answers) == count:
                 return answers

@@ -637,7 +637,7 @@ class Replica:
             self.request_tracer.committed(ready.committed)
             self._work.applier.extend(ready.committed)
 
-    def _send(self, messages: "list[Message]") -> None:
+    def _send(self, messages: list[Message]) -> None:
         snapshots = [message for message in messages if isinstance(message, InstallSnapshot)]
         for message in snapshots:
             self._outgoing.send(message)

@@ -13,7 +13,6 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TypeVar
 
 import structlog
 from google.protobuf.message import DecodeError
@@ -53,10 +52,8 @@ ENTRY_BYTES = 200
 LOG_INTERVAL_S = 5.0
 """How often the progress of a snapshot is logged."""
 
-T = TypeVar("T")
 
-
-async def on_storage(storage: StorageExecutor, loop: AbstractEventLoop, job: Callable[[], T]) -> T:
+async def on_storage[T](storage: StorageExecutor, loop: AbstractEventLoop, job: Callable[[], T]) -> T:
     """Runs a blocking job on the storage thread, and returns its result."""
     future: Future[T] = loop.create_future()
 
@@ -434,7 +431,7 @@ class IncomingSnapshot:
         loaded.add_done_callback(finish)
         self._scheduler.answer(lambda: load_snapshot(self._components), loaded)
 
-    async def _run(self, job: Callable[[], T]) -> T:
+    async def _run[T](self, job: Callable[[], T]) -> T:
         return await on_storage(self._components.storage, self._loop, job)
 
 

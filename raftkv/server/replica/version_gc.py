@@ -46,7 +46,7 @@ class VersionGC:
         self._changed = changed
         self._failed = failed
         self._metrics = metrics
-        self._steps: Generator[None, None, None] | None = None
+        self._steps: Generator[None] | None = None
         self._began: float | None = None
         """The time at which the current deletion began."""
         self._pause_s = PAUSE_S

@@ -72,7 +72,7 @@ class ElectionService:
         sighting = await candidacy.current(self._loopback.of(call), request.name + b"/")
         return election.LeaderResponse(header=sighting.header, kv=sighting.key_value)
 
-    async def observe(self, request: election.LeaderRequest, call: Call) -> AsyncGenerator[election.LeaderResponse, None]:
+    async def observe(self, request: election.LeaderRequest, call: Call) -> AsyncGenerator[election.LeaderResponse]:
         """Sends each new leader, and each new value."""
         async with aclosing(candidacy.observe(self._loopback.of(call), request.name + b"/")) as sightings:
             async for sighting in sightings:

@@ -86,7 +86,7 @@ class JobStepsService:
         response.header.CopyFrom(header)
         return response
 
-    async def watch(self, request: pb.StepsRequest, call: Call) -> AsyncGenerator[pb.StepsResponse, None]:
+    async def watch(self, request: pb.StepsRequest, call: Call) -> AsyncGenerator[pb.StepsResponse]:
         """Sends the progress of all workers at a fixed interval."""
         interval_ms = request.interval_ms or INTERVAL_MS
         if not MIN_INTERVAL_MS <= interval_ms <= MAX_INTERVAL_MS:

@@ -132,14 +132,14 @@ class KVService:
     async def _write_measured(self, request: rpc.TxnRequest, searches: list[Search], call: Call) -> Any:
         """The measurement is a linearizable read, so it sees the current permissions, and a member that lags first catches up."""
 
-        def measure() -> Generator[None, None, None]:
+        def measure() -> Generator[None]:
             if self._auth.enabled:
                 self._authorizer.check(call, request)
             return measure_searches(searches, self._replica.store)
 
         try:
             await self._replica.read(measure)
-        except (WriteTooCostlyError, NotAllowedError):
+        except WriteTooCostlyError, NotAllowedError:
             if not self._is_retry(call):
                 raise
         self._quota.check_txn(request, len(call.body))

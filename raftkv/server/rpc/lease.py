@@ -107,7 +107,7 @@ class LeaseService:
     def _propose_revocation(self, call: Call) -> Reply[Any]:
         return self.replica.propose(body(LEASE_REVOKE, call.body), request_id(call.metadata), call.auth_info)
 
-    def keep_alive(self, requests: AsyncIterator[rpc.LeaseKeepAliveRequest], call: Call) -> "_KeepAlives":
+    def keep_alive(self, requests: AsyncIterator[rpc.LeaseKeepAliveRequest], call: Call) -> _KeepAlives:
         """Renews leases while the stream is open."""
         return _KeepAlives(self, requests, call)
 

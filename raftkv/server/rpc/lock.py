@@ -5,7 +5,7 @@ Election uses the same leases and cleanup.
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.errors import CompactedError, RequestError
 from raftkv.pb import rpc
@@ -18,10 +18,10 @@ from raftkv.server.rpc.method import Call, Kind, RpcMethod
 SESSION_TTL_S = 60
 """TTL of the leases of callers without one, as of etcd's sessions. They are not kept alive."""
 
-Response = TypeVar("Response")
 
-
-def with_unknown_code(handler: Callable[[Any, Call], Awaitable[Response]]) -> Callable[[Any, Call], Awaitable[Response]]:
+def with_unknown_code[Response](
+    handler: Callable[[Any, Call], Awaitable[Response]],
+) -> Callable[[Any, Call], Awaitable[Response]]:
     """Wraps a handler so that its errors have the code Unknown: etcd's server returns the errors of its own
     client this way, and clients match the text.
     """
@@ -36,7 +36,7 @@ def with_unknown_code(handler: Callable[[Any, Call], Awaitable[Response]]) -> Ca
 
 
 @asynccontextmanager
-async def session_lease(store: KV, lease: int) -> AsyncGenerator[int, None]:
+async def session_lease(store: KV, lease: int) -> AsyncGenerator[int]:
     """Provides the caller's lease, or a new one, which is revoked if the block fails."""
     if lease:
         yield lease
@@ -51,7 +51,7 @@ async def session_lease(store: KV, lease: int) -> AsyncGenerator[int, None]:
 
 
 @asynccontextmanager
-async def delete_on_failure(store: KV, key: bytes) -> AsyncGenerator[None, None]:
+async def delete_on_failure(store: KV, key: bytes) -> AsyncGenerator[None]:
     """Deletes the key that the block puts if the block is cancelled, or fails with an error after which the key may exist."""
     try:
         yield

@@ -7,7 +7,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Mapping
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -24,8 +24,6 @@ NO_PROGRESS_S = 1e9
 OWN_METADATA = "raftkv-"
 """Metadata with this prefix, such as a request id, belongs to the client's request and not to the calls made for it."""
 
-Response = TypeVar("Response", bound=Message)
-
 
 class LoopbackClient:
     """Creates a LoopbackKV for each call."""
@@ -35,7 +33,7 @@ class LoopbackClient:
         self.authorizer = authorizer
         self.methods = methods
 
-    def of(self, call: Call) -> "LoopbackKV":
+    def of(self, call: Call) -> LoopbackKV:
         """Returns a client that acts on behalf of the caller."""
         return LoopbackKV(self, call)
 
@@ -72,7 +70,7 @@ class LoopbackKV:
 
     async def watch(
         self, request: rpc.WatchCreateRequest, *, created: WatchCreated | None = None
-    ) -> AsyncGenerator[rpc.WatchResponse, None]:
+    ) -> AsyncGenerator[rpc.WatchResponse]:
         """Subscribes to the watch hub directly: a waiting call costs a watch and no task."""
         assert created is None, "the recipes that a member serves have no background work"
         hub, authorizer = self._node.replica.watches, self._node.authorizer
@@ -94,7 +92,7 @@ class LoopbackKV:
         finally:
             stream.close()
 
-    async def _call_method(self, path: str, request: Message, response_type: type[Response]) -> Response:
+    async def _call_method[Response: Message](self, path: str, request: Message, response_type: type[Response]) -> Response:
         call = self._call
         body = request.SerializeToString()
         inner = Call(path, self._metadata, call.deadline, call.peer, call.identity, body, call.auth_info)

@@ -6,7 +6,7 @@ ages instead of times, so no clocks are compared.
 
 from collections import OrderedDict
 from collections.abc import Callable, Sized
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from google.protobuf.message import DecodeError, Message
 
@@ -23,10 +23,6 @@ MAX_KEYS = 1000
 MAX_NAME_CHARS = 255
 MAX_AGE_MS = 2**40
 """35 years, so that every age gives a valid date."""
-
-Key = TypeVar("Key")
-Value = TypeVar("Value")
-Request = TypeVar("Request", bound=Message)
 
 
 class _KeyState(NamedTuple):
@@ -94,7 +90,7 @@ class OwnersService:
                     owner.stopping_for = state.stopping_for
         return _done(found)
 
-    def _parsed(self, kind: type[Request], body: bytes) -> Request:
+    def _parsed[Request: Message](self, kind: type[Request], body: bytes) -> Request:
         if not self._replica.is_leader:
             raise NotLeaderError
         try:
@@ -114,7 +110,7 @@ def _printable(name: str) -> str:
     return name if name.isprintable() else repr(name)[:MAX_NAME_CHARS]
 
 
-def _prune(table: OrderedDict[Key, Value], exists: Callable[[Key], bool]) -> None:
+def _prune[Key, Value](table: OrderedDict[Key, Value], exists: Callable[[Key], bool]) -> None:
     """Checks two rows for each new one, in rotation, so that obsolete rows cannot pile up."""
     for _ in range(2):
         key, value = table.popitem(last=False)

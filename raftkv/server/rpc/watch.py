@@ -58,7 +58,7 @@ class WatchService:
         """Returns all methods of the service."""
         return [RpcMethod("/etcdserverpb.Watch/Watch", Kind.BIDI, rpc.WatchRequest, rpc.WatchResponse, self.watch)]
 
-    def watch(self, requests: AsyncIterator[rpc.WatchRequest], call: Call) -> "_WatchCall":
+    def watch(self, requests: AsyncIterator[rpc.WatchRequest], call: Call) -> _WatchCall:
         """Creates and cancels watches as the client requests, until one side ends the stream."""
         return _WatchCall(self, requests, call)
 

@@ -57,7 +57,7 @@ class LogStore:
         self._promised = self._last  # the last entry on disk or in a batch
 
     @classmethod
-    def open(cls, engine: Engine) -> "LogStore":
+    def open(cls, engine: Engine) -> LogStore:
         """Reads and checks the whole log: checksums, indexes without gaps, terms that never decrease.
 
         Raises:

@@ -115,13 +115,13 @@ class MemoryEngine:
                 self._change(table, key, value, undo, views)
         self._unsynced.append(undo)
 
-    def view(self) -> "MemoryView":
+    def view(self) -> MemoryView:
         self._check_open()
         view = MemoryView(dict(self._tables))
         self._views.add(view)
         return view
 
-    def stage(self) -> "MemoryStaging":
+    def stage(self) -> MemoryStaging:
         self._check_open()
         if self._staging is not None:
             self._staging.abandon()
@@ -142,12 +142,12 @@ class MemoryEngine:
         for view in list(self._views):
             view.release()
 
-    def reopen(self) -> "MemoryEngine":
+    def reopen(self) -> MemoryEngine:
         """The engine that a restarted process finds after `close` or a kill, with all writes, synced or not."""
         self.close()
         return self._successor()
 
-    def crash(self, chance: random.Random | None = None) -> "MemoryEngine":
+    def crash(self, chance: random.Random | None = None) -> MemoryEngine:
         """The engine that a restarted machine finds after a power loss. Closes this one.
 
         All unsynced batches are lost, or with `chance` all but a prefix of random length.
@@ -179,14 +179,14 @@ class MemoryEngine:
         self._tables.update(staged)
         self._size = sum(len(key) + len(value) for rows in self._tables.values() for key, value in rows.items())
 
-    def _successor(self) -> "MemoryEngine":
+    def _successor(self) -> MemoryEngine:
         successor = MemoryEngine()
         successor._tables = self._tables
         successor._unsynced = self._unsynced
         successor._size = self._size
         return successor
 
-    def _change(self, table: Table, key: bytes, value: bytes | None, undo: _Undo, views: "list[MemoryView]") -> None:
+    def _change(self, table: Table, key: bytes, value: bytes | None, undo: _Undo, views: list[MemoryView]) -> None:
         rows = self._tables[table]
         before: bytes | None = rows.get(key)
         if before is value:

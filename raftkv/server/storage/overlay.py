@@ -300,7 +300,7 @@ class Overlay(_Layered):
             self._stacks[table] = [fresh]
             self._orders[table] = [[]]
 
-    def view(self) -> "OverlayView":
+    def view(self) -> OverlayView:
         """A view of the current state, for reads that are answered in slices. Release it."""
         stacks = {table: [stack[0].copy(), *stack[1:]] for table, stack in self._stacks.items()}
         return OverlayView(self._base, stacks, self._recent)

@@ -212,7 +212,7 @@ class RocksEngine:
         """The number of views that are not released."""
         return len(self._views)
 
-    def stage(self) -> "RocksStaging":
+    def stage(self) -> RocksStaging:
         self._check_open()
         if self._staging is not None:
             self._staging.abandon()
@@ -254,7 +254,7 @@ class RocksEngine:
             missing |= {file for file in needed if file.suffix == ".log" and not any(files.head_of(file)[1:])}
             if missing:
                 missing &= self._needed_files()  # RocksDB itself may have deleted some meanwhile
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             missing = {self._path / files.CURRENT if self._path.is_dir() else self._path}
         except OSError as error:  # such as too many open files
             if not self._cannot_check:

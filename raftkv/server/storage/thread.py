@@ -15,12 +15,10 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from queue import SimpleQueue
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from raftkv.errors import StorageError, UnavailableError
 from raftkv.server.threads import block_sigusr1
-
-T = TypeVar("T")
 
 Done = Callable[[Any], None]
 _Job = tuple[Callable[[], object], Done]
@@ -34,11 +32,11 @@ HANG_S = 10.0
 class StorageExecutor(Protocol):
     """Runs blocking jobs in order. All methods are for the event loop's thread."""
 
-    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """Runs `job` after all earlier ones. `done` gets its result or its exception."""
         ...
 
-    def submit_background(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit_background[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """Runs a job that may take minutes, concurrently with the others. The end of the process does not wait for it.
 
         If no thread can be started for it, `done` gets an UnavailableError.
@@ -73,13 +71,13 @@ class StorageThread:
         self._worker = threading.Thread(target=self._run, name="raftkv-storage", daemon=True)
         self._worker.start()
 
-    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         assert self._stopped is None, "no jobs after stop"
         assert self._waiting < self._limit, "the caller holds back when the queue is full"
         self._waiting += 1
         self._jobs.put((job, done))
 
-    def submit_background(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit_background[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         def run() -> None:
             block_sigusr1()
             result: Any = result_or_exception(job)
@@ -135,13 +133,13 @@ class InlineExecutor:
         self._stopped = False
         self._killed = False
 
-    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         assert not self._stopped, "no jobs after stop"
         assert self._waiting < self._limit, "the caller holds back when the queue is full"
         self._waiting += 1
         self._call_soon(self._run, job, done)
 
-    def submit_background(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit_background[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         self.submit(job, done)
 
     def full(self) -> bool:

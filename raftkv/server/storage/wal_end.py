@@ -31,7 +31,7 @@ def read_wal_end(directory: Path) -> WalPosition:
     try:
         file, offset = (directory / SYNCED).read_bytes().split()
         return WalPosition(int(file), int(offset))
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return WalPosition()
 
 

@@ -11,7 +11,7 @@ CAUSES = {number: name.lower() for name, number in Goodput.Activity.items() if n
 """Of lost time, by activity."""
 
 
-def switch(goodput: Goodput, activity: "Goodput.Activity", round_number: int, at_ms: int) -> None:
+def switch(goodput: Goodput, activity: Goodput.Activity, round_number: int, at_ms: int) -> None:
     """Starts an activity, unless it is the current one. If that is not after the start of the last span, it replaces this span."""
     spans = goodput.spans
     if spans and spans[-1].activity != activity and at_ms <= spans[-1].start_ms:

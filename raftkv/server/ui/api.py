@@ -54,7 +54,7 @@ class QueryParameters:
         text = self._query.get(name, "")
         try:
             return base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             raise InvalidArgumentError(f"raftkv: {name} is base64 for URLs") from None
 
 

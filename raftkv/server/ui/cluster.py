@@ -181,7 +181,7 @@ _RAW_SERIES: Final = frozenset({"sync", "lag", "activity"})
 """Fields of an overview that the page does not need."""
 
 
-def _mark_done(waiting: set[int], member: int, all_responded: "asyncio.Future[None]") -> None:
+def _mark_done(waiting: set[int], member: int, all_responded: asyncio.Future[None]) -> None:
     waiting.discard(member)
     if not waiting and not all_responded.done():
         all_responded.set_result(None)

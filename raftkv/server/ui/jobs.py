@@ -163,7 +163,8 @@ class JobsView:
         """Returns the progress of the workers, or None if it is unknown."""
         if self._steps is None:
             return None
-        request: Any = self._steps.method.request(job=name, limit=MAX_WORKERS)
+        make: Any = self._steps.method.request
+        request = make(job=name, limit=MAX_WORKERS)
         inner = Call(STEPS, call.metadata, call.deadline, call.peer)
         try:
             response = await cast("Awaitable[Any]", self._steps.method.handler(request, inner))

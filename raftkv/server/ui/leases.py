@@ -107,7 +107,7 @@ class LeasesView:
         return [encoded(key) for key in keys if self._authorizer.may_read(call, key)]
 
 
-def _first_keys(keys: "set[bytes]", wanted: int) -> Iterator[bytes]:
+def _first_keys(keys: set[bytes], wanted: int) -> Iterator[bytes]:
     """Returns the first keys, or any if sorting would take too long."""
     yield from nsmallest(wanted, keys) if len(keys) <= SORTED_KEYS else islice(keys, wanted)
 

@@ -85,7 +85,7 @@ def _published_quorum(view: bytes, formed: FormedQuorum) -> Json:
     """Returns what the key contains about this quorum."""
     try:
         found: Any = json.loads(view) if len(view) <= MAX_VIEW_BYTES else None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         found = None
     if not isinstance(found, dict) or found.get("quorum_id") != formed.quorum_id:
         return {}
@@ -103,7 +103,7 @@ def _group(published: Json, group: str) -> Json:
 def _timestamp(created: object) -> float | None:
     try:
         return datetime.fromisoformat(created).timestamp() if isinstance(created, str) else None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 

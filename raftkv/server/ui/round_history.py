@@ -174,7 +174,7 @@ class RoundHistory:
                 JOB, _severity(job), job.name, f"round {times.round} ended{why}; round {job.rounds.number} is open"
             )
 
-    def _begin(self, job: Job, known: tuple[int, int] | None) -> "deque[RoundTimes]":
+    def _begin(self, job: Job, known: tuple[int, int] | None) -> deque[RoundTimes]:
         """Starts to record a job, from the round in which it was last seen."""
         rounds = deque([RoundTimes(known[0] if known is not None else job.rounds.number)], maxlen=MAX_ROUNDS)
         if (

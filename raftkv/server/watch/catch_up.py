@@ -52,7 +52,7 @@ class CatchUpHub(Protocol):
     def head(self, revision: int, /) -> bytes: ...
     def history(
         self, first: int, last: int, selector: EventSelector, wanted_bytes: Callable[[], int], /
-    ) -> Generator[list[Event], None, None]: ...
+    ) -> Generator[list[Event]]: ...
     def authorize(self, group: WatcherGroup) -> bool: ...
     def full(self, subscriber: Subscriber) -> bool: ...
     def block(self, group: WatcherGroup) -> None: ...
@@ -142,7 +142,7 @@ class CatchUp:
         catch_up_group.groups.append(group)
         catch_up_group.send_at_bytes = min(catch_up_group.send_at_bytes, MAX_SEND_BYTES // len(group.watchers))
 
-    def _scan(self) -> Generator[None, None, None]:
+    def _scan(self) -> Generator[None]:
         last = min(self._last, self._store.revision)
         if self._first < self._store.compact_revision:
             self._return_groups()  # compacted since the scan was scheduled: the hub cancels the affected watches
@@ -154,7 +154,7 @@ class CatchUp:
             changes.close()
         self._return_groups()
 
-    def _read(self, changes: Generator[list[Event], None, None], last: int) -> Generator[None, None, None]:
+    def _read(self, changes: Generator[list[Event]], last: int) -> Generator[None]:
         for events in changes:
             for event in events:
                 if event.revision != self._revision:
@@ -226,7 +226,7 @@ class CatchUp:
                 if catch_up_group.is_send_due() or self._collected_bytes >= MAX_COLLECTED_BYTES:
                     self._send_due = True
 
-    def _send_all(self, position: int) -> Generator[None, None, None]:
+    def _send_all(self, position: int) -> Generator[None]:
         """Sends everything that is collected. If only the first group of a stream were sent its events, the stream would be full, and
         those of its other groups would be read again and again.
         """

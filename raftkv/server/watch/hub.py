@@ -391,7 +391,7 @@ class Hub:
 
     def history(
         self, first: int, last: int, selector: EventSelector, wanted_bytes: Callable[[], int]
-    ) -> Generator[list[Event], None, None]:
+    ) -> Generator[list[Event]]:
         """Returns the events of revisions `first` to `last`, in slices."""
         if first > self._recent.begin:
             return self._recent.between(first, last, self._store.compact_revision)

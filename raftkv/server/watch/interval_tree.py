@@ -8,15 +8,12 @@ Priorities come from the given random source, so no order of additions makes the
 
 from bisect import bisect_left
 from random import Random
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 KeyInterval = tuple[bytes, bytes | None]
 """[first, end); `end` None: everything from `first` on."""
 
 
-class _Node(Generic[T]):
+class _Node[T]:
     """One range and its values.
 
     Invariant: `reach` is the furthest end in the subtree; None: no end.
@@ -33,7 +30,7 @@ class _Node(Generic[T]):
         self.right: _Node[T] | None = None
         self.values: list[T] = []
 
-    def update_reach(self) -> "_Node[T]":
+    def update_reach(self) -> _Node[T]:
         """Updates `reach` after a change of a child."""
         reach = self.end
         for child in (self.left, self.right):
@@ -43,7 +40,7 @@ class _Node(Generic[T]):
         return self
 
 
-class IntervalTree(Generic[T]):
+class IntervalTree[T]:
     """Key ranges, each with values."""
 
     __slots__ = ("_rng", "_root", "_size")
@@ -93,7 +90,7 @@ class IntervalTree(Generic[T]):
         return None
 
 
-def _find(node: _Node[T] | None, key: bytes, found: list[T]) -> None:
+def _find[T](node: _Node[T] | None, key: bytes, found: list[T]) -> None:
     while node is not None and (node.reach is None or key < node.reach):
         if node.first <= key:
             if node.end is None or key < node.end:
@@ -103,7 +100,7 @@ def _find(node: _Node[T] | None, key: bytes, found: list[T]) -> None:
         node = node.left
 
 
-def _find_any(node: _Node[T] | None, keys: list[bytes], at: int, found: list[T]) -> None:
+def _find_any[T](node: _Node[T] | None, keys: list[bytes], at: int, found: list[T]) -> None:
     """All keys before `keys[at]` precede the ranges of the subtree."""
     while node is not None and at < len(keys) and (node.reach is None or keys[at] < node.reach):
         _find_any(node.left, keys, at, found)
@@ -122,7 +119,7 @@ def _before(one: KeyInterval, other: KeyInterval) -> bool:
     return one[1] < other[1]
 
 
-def _insert(root: _Node[T] | None, node: _Node[T]) -> _Node[T]:
+def _insert[T](root: _Node[T] | None, node: _Node[T]) -> _Node[T]:
     if root is None:
         return node
     if node.priority > root.priority:
@@ -135,7 +132,7 @@ def _insert(root: _Node[T] | None, node: _Node[T]) -> _Node[T]:
     return root.update_reach()
 
 
-def _split(root: _Node[T] | None, place: KeyInterval) -> tuple[_Node[T] | None, _Node[T] | None]:
+def _split[T](root: _Node[T] | None, place: KeyInterval) -> tuple[_Node[T] | None, _Node[T] | None]:
     """Splits a tree into the ranges before `place` and those after it."""
     if root is None:
         return None, None
@@ -146,7 +143,7 @@ def _split(root: _Node[T] | None, place: KeyInterval) -> tuple[_Node[T] | None, 
     return before, root.update_reach()
 
 
-def _delete(root: _Node[T] | None, place: KeyInterval) -> _Node[T] | None:
+def _delete[T](root: _Node[T] | None, place: KeyInterval) -> _Node[T] | None:
     assert root is not None, "the range was never added"
     here = (root.first, root.end)
     if here == place:
@@ -158,7 +155,7 @@ def _delete(root: _Node[T] | None, place: KeyInterval) -> _Node[T] | None:
     return root.update_reach()
 
 
-def _merge(before: _Node[T] | None, after: _Node[T] | None) -> _Node[T] | None:
+def _merge[T](before: _Node[T] | None, after: _Node[T] | None) -> _Node[T] | None:
     if before is None or after is None:
         return before or after
     if before.priority > after.priority:

@@ -58,7 +58,7 @@ class RecentEvents:
             self._bytes -= size
             self.begin = max(self.begin, oldest[-1].revision)
 
-    def between(self, first: int, last: int, compact_revision: int) -> Generator[list[Event], None, None]:
+    def between(self, first: int, last: int, compact_revision: int) -> Generator[list[Event]]:
         """Returns the events of revisions `first` to `last`, in slices. All of them must be in memory; events that are added
         meanwhile are ignored.
 

@@ -2,13 +2,11 @@
 
 from collections.abc import Sequence
 from random import Random
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from raftkv.server.state.mvcc import Event
 from raftkv.server.state.mvcc.layout import bounds
 from raftkv.server.watch.interval_tree import IntervalTree
-
-T = TypeVar("T")
 
 
 class WatchFilter(NamedTuple):
@@ -29,7 +27,7 @@ class WatchFilter(NamedTuple):
         return not (self.no_delete if event.encoded is None else self.no_put)
 
 
-class FilterIndex(Generic[T]):
+class FilterIndex[T]:
     """Finds the filters that match a key. The cost depends on their number, not on that of all filters."""
 
     __slots__ = ("_exact", "_ranges")

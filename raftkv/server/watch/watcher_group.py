@@ -71,11 +71,11 @@ class StreamCallbacks(Protocol):
         """Called when the last group is synced."""
         ...
 
-    def compacted(self, group: "WatcherGroup", compact_revision: int) -> None:
+    def compacted(self, group: WatcherGroup, compact_revision: int) -> None:
         """Called when the history that a group needs is compacted."""
         ...
 
-    def authorize(self, group: "WatcherGroup") -> None:
+    def authorize(self, group: WatcherGroup) -> None:
         """Cancels the watches of a group if they are no longer permitted."""
         ...
 
@@ -101,7 +101,7 @@ class Watcher:
 
     __slots__ = ("group", "id", "request", "responses_at_notification", "wants_progress")
 
-    def __init__(self, watch_id: int, request: WatchCreateRequest, group: "WatcherGroup") -> None:
+    def __init__(self, watch_id: int, request: WatchCreateRequest, group: WatcherGroup) -> None:
         self.id = watch_id
         self.request = request
         """As the client sent it. Permissions are checked against it."""
@@ -141,7 +141,7 @@ class WatcherGroup:
         del self.watchers[watcher.id]
         self._tails = None
 
-    def merge(self, other: "WatcherGroup") -> None:
+    def merge(self, other: WatcherGroup) -> None:
         """Adds the watchers of a group that has reached the same position."""
         for watcher in other.watchers.values():
             watcher.group = self

@@ -51,7 +51,7 @@ def _stays_constant(scheduler: Any, total: int | None) -> bool:
     steps = range(scheduler.last_epoch, last, max(1, last // SAMPLED_RATES))
     try:
         return all(len({*map(factor, steps)}) <= 1 for factor in scheduler.lr_lambdas)
-    except (ArithmeticError, LookupError, ValueError, AssertionError):  # the function is not defined that far
+    except ArithmeticError, LookupError, ValueError, AssertionError:  # the function is not defined that far
         return False
 
 

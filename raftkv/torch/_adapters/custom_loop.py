@@ -72,14 +72,14 @@ class CustomLoop:
         self.step = 0
         self.batches: list[tuple[Any, float]] = []
 
-    def _read(self, total: int, first: int) -> Generator[int, None, None]:
+    def _read(self, total: int, first: int) -> Generator[int]:
         """Yields the steps, and reads their batches."""
         reading = None if self.sampler is None else self.sampler.read(self._loader, first)
         for step in range(first, total):
             self.step, self.batches = step, [] if reading is None else next(reading)
             yield step
 
-    def steps(self, total: int, every: int, name: str | None, resume_from: str | None) -> Generator[int, None, None]:
+    def steps(self, total: int, every: int, name: str | None, resume_from: str | None) -> Generator[int]:
         """Yields the steps after the latest checkpoint, and saves between them."""
         if not in_job():
             begin_outside()

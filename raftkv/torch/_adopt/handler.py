@@ -31,9 +31,9 @@ from torch.distributed.elastic.rendezvous import (
     RendezvousStoreInfo,
 )
 
+from raftkv._adoption import ADOPT
 from raftkv._stops.reaper import Reaper, ReaperOptions
 from raftkv._stops.shared_writes import SharedWrites
-from raftkv._adoption import ADOPT
 from raftkv.client import Client, Round
 from raftkv.client.environment import Access, secret_files
 from raftkv.client.jobs.admission import SCHEDULER_JOB

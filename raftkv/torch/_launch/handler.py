@@ -70,7 +70,7 @@ DEPARTURES = LOSSES | {pb.End.LEFT, pb.End.EXCLUDED}
 SPARE_ADVICE = "A spare or late node exits with 0 if all nodes of its run have the same --rdzv-conf scheduler_job=NAME"
 
 
-def create_handler(parameters: RendezvousParameters) -> "RaftkvRendezvous":
+def create_handler(parameters: RendezvousParameters) -> RaftkvRendezvous:
     """Makes the handler for torchrun's options; docs/training/torchrun.md lists those of --rdzv-conf.
 
     Raises ConfigError for invalid options, before anything is sent.
@@ -173,7 +173,7 @@ class RaftkvRendezvous(RendezvousHandler):
         try:
             if membership.resident is not None and not membership.has_left and not only_leaves:
                 membership.resident.run(self._report(membership.resident.value.participant, raised))
-        except (RaftKVError, TimeoutError):
+        except RaftKVError, TimeoutError:
             reported = False  # the lease will expire
         finally:
             self._leave()

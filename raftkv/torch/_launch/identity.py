@@ -124,7 +124,7 @@ class Program(NamedTuple):
                 if self.kind == "executable" and not file.peek(2).startswith(b"#!"):
                     return ""  # a binary such as `numactl` differs between machines, and is not the user's program
                 return file_digest(file, "sha256").hexdigest()[:16]
-        except (OSError, ImportError, ValueError):
+        except OSError, ImportError, ValueError:
             return ""
 
     def _file(self) -> str | None:

@@ -183,7 +183,7 @@ class Observers:
                 return True
             except ConnectionResetError:  # it has exited before it read a request, and its packets follow
                 continue
-            except (OSError, ValueError):  # also for the empty packet at the end
+            except OSError, ValueError:  # also for the empty packet at the end
                 return False
 
     def _take(self, worker: int, packet: str) -> None:

@@ -37,7 +37,7 @@ def add_process(reading: WorkerReading, pid: int) -> None:
             reading.on_host = True
 
 
-def state_of_silent(pid: int, track: Track) -> "WorkerReading.State":
+def state_of_silent(pid: int, track: Track) -> WorkerReading.State:
     """A worker that has only just fallen silent may be dying."""
     status = _read(f"/proc/{worker_behind(pid)}/status")
     if re.search(r"^CoreDumping:\s+1", status, re.MULTILINE):

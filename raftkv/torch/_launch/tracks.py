@@ -29,7 +29,7 @@ class Track(NamedTuple):
     missed_polls: int = 0
     stack: int = 0
     """A hash of the calls of its main thread."""
-    standstill: "Track | None" = None
+    standstill: Track | None = None
     """The longest one that has ended within the last WAKING_MOVES moves."""
     moves: int = 0
     """Since that one."""
@@ -49,10 +49,10 @@ class Track(NamedTuple):
         """As WorkerReading.moving. In the first half, a worker may still have been on its way into a hang."""
         return self.stack_changed_at - self.moved_at > self.still_s / 2
 
-    def unanswered(self) -> "Track":
+    def unanswered(self) -> Track:
         return self._replace(missed_polls=self.missed_polls + 1)
 
-    def after(self, text: str, now: float) -> "Track":
+    def after(self, text: str, now: float) -> Track:
         """`text`: a reading, as raftkv.observer.collectives sends it."""
         fields = literal_eval(text)
         stack = fields.pop("stack")

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import nullcontext, suppress
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import torch
 import torch.distributed as dist
@@ -27,7 +27,6 @@ from raftkv.errors import ConfigError, RoundOverError
 from raftkv.log_line import log_line
 from raftkv.torch._loop.torch_private import check_for_votes, copy_default_timeout, end_without_deadlock, gloo_listening_at
 
-Result = TypeVar("Result")
 MAX_GLOO_WORKERS = 128
 """gloo connects each pair of workers, and reduces in a ring. Larger worlds vote in the program's group."""
 CONNECT_TIMEOUT = timedelta(seconds=60)
@@ -38,7 +37,7 @@ ALONE = object()
 
 _GLOO_TRANSPORT = re.compile(r"gloo/transport/|Gloo connectFullMesh")
 """gloo raises plain RuntimeErrors, whose texts begin with the file of its source."""
-_VOTING: "weakref.WeakKeyDictionary[Any, Callable[[], Any]]" = weakref.WeakKeyDictionary()
+_VOTING: weakref.WeakKeyDictionary[Any, Callable[[], Any]] = weakref.WeakKeyDictionary()
 """Returns the group for votes, by default group. The references are weak, so that `destroy_process_group` ends both."""
 
 
@@ -135,7 +134,7 @@ def _group_for_votes() -> Any:
     return _VOTING.get(dist.group.WORLD, lambda: None)()
 
 
-def from_all_workers(mine: Any, decide: Callable[[list[Any]], Result]) -> Result:
+def from_all_workers[Result](mine: Any, decide: Callable[[list[Any]], Result]) -> Result:
     """As `from_first_worker`, for a decision that needs a value of each rank."""
     if not dist.is_initialized() or dist.get_world_size() == 1:
         return decide([mine])
@@ -144,7 +143,7 @@ def from_all_workers(mine: Any, decide: Callable[[list[Any]], Result]) -> Result
     return from_first_worker(lambda: decide(everyone), _group_for_votes())
 
 
-def from_first_worker(decide: Callable[[], Result], group: Any = None) -> Result:
+def from_first_worker[Result](decide: Callable[[], Result], group: Any = None) -> Result:
     """Returns the first worker's result on all, or raises its ConfigError on all."""
     if not dist.is_initialized() or group is ALONE:
         return decide()

@@ -24,7 +24,7 @@ from raftkv.torch._loop.torch_private import check_for_async_saves, tree_map
 from raftkv.torch._loop.training import TrainingRun
 from raftkv.training.manifest import Manifest
 
-_GROUPS: "weakref.WeakKeyDictionary[Any, weakref.ref[Any]]" = weakref.WeakKeyDictionary()
+_GROUPS: weakref.WeakKeyDictionary[Any, weakref.ref[Any]] = weakref.WeakKeyDictionary()
 """By default group. The references are weak, so that `destroy_process_group` ends both."""
 
 

@@ -68,7 +68,7 @@ class Digests:
     """See positions.py."""
 
     @classmethod
-    def of(cls, values: Any, *, alone: bool = False) -> "Digests":
+    def of(cls, values: Any, *, alone: bool = False) -> Digests:
         """`values`: dictionaries and lists of tensors, plain values and objects with `state_dict`. A collective call, unless `alone`."""
         entries = dict(entries_of(values))
         shared = {} if alone else _of_replicas_on_gpus(entries)
@@ -80,7 +80,7 @@ class Digests:
         return digests
 
     @classmethod
-    def of_ranks(cls, mine: dict[str, str]) -> "Digests":
+    def of_ranks(cls, mine: dict[str, str]) -> Digests:
         """Combines the digests of each rank, without the hashes of shards. A collective call."""
         mine = {name: f"{kind_of(each)}:" if each.startswith(SHARD) else each for name, each in mine.items()}
         first = from_all_workers(None, lambda _: mine)
@@ -88,7 +88,7 @@ class Digests:
         return from_all_workers(changes, lambda everyone: cls.merged(first, everyone))
 
     @classmethod
-    def merged(cls, first: dict[str, str], changes: list[dict[str, str | None]]) -> "Digests":
+    def merged(cls, first: dict[str, str], changes: list[dict[str, str | None]]) -> Digests:
         """Takes the digests of the first rank, and those in which each rank differs from it. None: it lacks the entry."""
         by_name: dict[str, dict[str, str]] = {}
         ranks = [*map(str, range(len(changes)))]
@@ -103,7 +103,7 @@ class Digests:
         return cls(len(ranks), {**first, **by_name})
 
     @classmethod
-    def read(cls, location: str) -> "Digests | None":
+    def read(cls, location: str) -> Digests | None:
         """Reads those of a checkpoint that is a folder; None: it has none."""
         try:
             with storage.open_file(f"{location}/{FILE}") as file:
@@ -112,7 +112,7 @@ class Digests:
             return None
 
     @classmethod
-    def from_json(cls, text: str | bytes) -> "Digests":
+    def from_json(cls, text: str | bytes) -> Digests:
         """Ignores the fields of later versions."""
         try:
             content = json.loads(text)
@@ -143,12 +143,12 @@ class Digests:
         """The entries for which two ranks have different values."""
         return [name for name in self.entries if len(self.distinct(name)) > 1]
 
-    def below(self, keys: Iterable[object]) -> "Digests":
+    def below(self, keys: Iterable[object]) -> Digests:
         """Keeps the entries of these items of the state."""
         prefixes = tuple(f"{key}." for key in keys)
         return self.only({name for name in self.entries if f"{name}.".startswith(prefixes)})
 
-    def only(self, names: Collection[str]) -> "Digests":
+    def only(self, names: Collection[str]) -> Digests:
         """Leaves out the other entries."""
         entries = {name: each for name, each in self.entries.items() if name in names}
         lists = ([name for name in each if name in names] for each in (self.personal, self.irreplaceable, self.positions))

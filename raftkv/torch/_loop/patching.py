@@ -8,11 +8,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import wraps
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.training import manifest
-
-Instance = TypeVar("Instance")
 
 
 def is_older(found: str, oldest: str) -> bool:
@@ -57,6 +55,6 @@ def guarded_rmtree(may_delete: Callable[[str], bool] = lambda _: True) -> Iterat
         yield
 
 
-def instances_of(kind: type[Instance]) -> list[Instance]:
+def instances_of[Instance](kind: type[Instance]) -> list[Instance]:
     """The objects of a class and of its direct subclasses. This scans the heap, so it takes tens of milliseconds."""
     return [each for each in gc.get_referrers(kind, *kind.__subclasses__()) if issubclass(type(each), kind)]

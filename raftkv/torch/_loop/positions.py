@@ -99,7 +99,11 @@ def _has_finished_epoch(saved: Digests, key: object) -> bool:
 def _has_distributed_sampler(reader: Any) -> bool:
     """A subclass may save a position that is valid at any size."""
     stateful = getattr(sys.modules.get("torchdata.stateful_dataloader.sampler"), "StatefulDistributedSampler", None)
-    samplers = [reader, getattr(reader, "sampler", None), getattr(getattr(reader, "batch_sampler", None), "sampler", None)]
+    samplers: list[Any] = [
+        reader,
+        getattr(reader, "sampler", None),
+        getattr(getattr(reader, "batch_sampler", None), "sampler", None),
+    ]
     return any(
         type(each) in {DistributedSampler, stateful} and (each.num_replicas > 1 or world_size() == 1) for each in samplers
     )

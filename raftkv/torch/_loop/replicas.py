@@ -32,7 +32,7 @@ def _differs_in_group(wrapper: DistributedDataParallel, names: dict[int, str], d
     """Pipeline stages and experts differ on purpose, but only between groups. `names`: the entries by their addresses."""
     try:
         ranks = dist.get_process_group_ranks(wrapper.process_group)
-    except (KeyError, AttributeError):  # its group was destroyed, or its constructor has failed
+    except KeyError, AttributeError:  # its group was destroyed, or its constructor has failed
         return False
     for name, parameter in wrapper.module.named_parameters():
         entry = names.get(address_of(parameter))

@@ -4,7 +4,7 @@ import copy
 import random
 import sys
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Sized
+from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from itertools import chain, count, cycle, islice
@@ -24,7 +24,7 @@ from raftkv.training.manifest import Progress
 
 SEEDED_INDICES = 1000
 """Of each epoch. The orders of saved trainings depend on this number."""
-ELASTIC_SAMPLERS: "weakref.WeakValueDictionary[int, ElasticSampler]" = weakref.WeakValueDictionary()
+ELASTIC_SAMPLERS: weakref.WeakValueDictionary[int, ElasticSampler] = weakref.WeakValueDictionary()
 """Those of this process, for `checkpoint.save` and `load`, which get no loader."""
 
 
@@ -106,7 +106,7 @@ class Skipping:
 class UnseededBatches:
     """The wrapper of a batch sampler in a loader that was pickled under 0.3."""
 
-    _batches: Any
+    _batches: Sequence[list[Any]]
 
     def __getattr__(self, name: str) -> Any:
         return getattr(vars(self).get("_batches"), name)

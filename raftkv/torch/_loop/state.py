@@ -105,7 +105,7 @@ def address_of(value: Any) -> int:
         return 0
     try:
         return int((value.to_local() if hasattr(value, "to_local") else value).data_ptr())
-    except (RuntimeError, ValueError):  # it is sparse or lazy, or has several shards
+    except RuntimeError, ValueError:  # it is sparse or lazy, or has several shards
         return 0
 
 
@@ -214,9 +214,9 @@ def filled(own: Any, loaded: Any, seen: dict[int, tuple[object, object]]) -> Any
 def _filled_of_same_class(own: Any, loaded: Any, seen: dict[int, tuple[object, object]]) -> Any:
     fill = partial(filled, seen=seen)
     if type(own) is list:
-        own[:] = map(fill, own, loaded) if len(own) == len(loaded) else loaded
+        own[:] = map(fill, own, loaded, strict=False) if len(own) == len(loaded) else loaded
     elif (type(own) is tuple or (isinstance(own, tuple) and hasattr(own, "_make"))) and len(own) == len(loaded):
-        return getattr(own, "_make", tuple)(map(fill, own, loaded))
+        return getattr(own, "_make", tuple)(map(fill, own, loaded, strict=False))
     elif (drawn := state_of_generator(loaded)) is not None:
         set_generator(own, drawn)
     elif id(own) in seen:

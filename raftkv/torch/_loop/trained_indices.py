@@ -95,7 +95,8 @@ class _Recorded:
         return len(self._proxied)
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(self._record(iter(self._proxied)))
+        recorded: Iterable[Any] = self._record(iter(self._proxied))
+        return iter(recorded)
 
 
 def _plain(index: Any) -> Any:

@@ -247,14 +247,14 @@ class TrainingRun:
             with suppress(OSError):
                 self.saves.amend(launch=replace(before, world=now.world))
 
-    def _continues(self, last: "TrainingRun", folder: str) -> bool:
+    def _continues(self, last: TrainingRun, folder: str) -> bool:
         """Whether the program calls its last training again: after an error or a `break`, or with a higher limit."""
         if (folder, self.name) != (last.training.folder, last.name):
             return False
         same = bool(self.trained) and [id(each()) for each in self.trained] == [id(each()) for each in last.trained]
         return self.name is not None or (same and (not last.finished or self.limit > last.limit))
 
-    def _take_over(self, last: "TrainingRun") -> Choice:
+    def _take_over(self, last: TrainingRun) -> Choice:
         self.saves.training, self.saves.shares_folder = last.training, last.saves.shares_folder
         self.first_job_step, self.has_trained = last.first_job_step, last.has_trained
         self.launch = last.launch

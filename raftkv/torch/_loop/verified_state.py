@@ -12,7 +12,7 @@ import copy
 import io
 from collections.abc import Callable, Collection
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 import torch
 import torch.distributed as dist
@@ -51,8 +51,6 @@ from raftkv.torch._loop.torch_private import (
 from raftkv.training import storage
 from raftkv.training.late_files import rank_file
 from raftkv.training.manifest import Manifest
-
-Result = TypeVar("Result")
 
 
 def is_together(options: dict[str, Any]) -> bool:
@@ -259,7 +257,7 @@ def use_device_of(state: State) -> None:
         torch.cuda.set_device(*devices)
 
 
-def _beside_models(state: State, inspect: Callable[[State], Result]) -> Result:
+def _beside_models[Result](state: State, inspect: Callable[[State], Result]) -> Result:
     state = {key: each for key, each in state.items() if not isinstance(each, ModelAndOptimizer | Module | Optimizer)}
     _values(state)  # a loader's first `state_dict` draws its seed, which must come from the program's generator
     with generators.scrambled():

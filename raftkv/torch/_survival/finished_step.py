@@ -259,7 +259,7 @@ class WeightSample:
         self.values = {(index, each.shape): _view(each).clone() for index, each in enumerate(plain) if each.numel()}
         """The keys have the shapes, because FSDP may leave a parameter gathered after a forward pass."""
 
-    def differs_from(self, other: "WeightSample") -> bool:
+    def differs_from(self, other: WeightSample) -> bool:
         """Compares texts, so that NaN equals itself."""
         common = self.values.keys() & other.values.keys()
         return any(repr(self.values[key].tolist()) != repr(other.values[key].tolist()) for key in common)

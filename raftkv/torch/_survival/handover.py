@@ -11,7 +11,7 @@ import weakref
 import zlib
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import Any, ClassVar, NamedTuple, TypeVar
+from typing import Any, ClassVar, NamedTuple
 
 import torch
 import torch.distributed as dist
@@ -37,8 +37,6 @@ from raftkv.torch._survival.finished_step import NotWholeError, WholeState
 from raftkv.torch._survival.transfer import Copy, Label
 from raftkv.training.manifest import Manifest
 
-Result = TypeVar("Result")
-
 
 class _Watched(NamedTuple):
     whole: WholeState
@@ -51,7 +49,7 @@ class _Watched(NamedTuple):
 class KeptState:
     """Of one worker, through all of its worlds. loop_survivors.py calls `restore`, `watch` and `unwatch`; worlds.py the rest."""
 
-    current: ClassVar["KeptState | None"] = None
+    current: ClassVar[KeptState | None] = None
     """Set while a function of `in_each_world` runs under an agent."""
 
     def __init__(self, stop_staying: Callable[[], None] = lambda: None) -> None:
@@ -59,7 +57,7 @@ class KeptState:
         """Makes this process end with its world."""
         self.worlds = 0
         """That this process has begun."""
-        self.loops: weakref.WeakSet[Generator[int, None, None]] = weakref.WeakSet()
+        self.loops: weakref.WeakSet[Generator[int]] = weakref.WeakSet()
         """Those of `checkpoint.steps`."""
         self.window = AbortWindow()
         """Of the current world."""
@@ -85,7 +83,7 @@ class KeptState:
         """After `restore`: the states with which this rank's global generators should continue."""
         self._remembered: dict[tuple[str, str], Any] = {}
 
-    def remembered(self, run: TrainingRun, compute: Callable[[], Result]) -> Result:
+    def remembered[Result](self, run: TrainingRun, compute: Callable[[], Result]) -> Result:
         """Computes a value when this process reaches a training for the first time, and returns it in each world."""
         if (training := (run.training.folder, run.training.name)) not in self._remembered:
             self._remembered[training] = compute()
@@ -258,7 +256,7 @@ def _load_and_verify(state: State, copy: Copy) -> None:
     verify(copy.digests.below(checked), labelled(checked, state_dicts(checked)), alone=True)
 
 
-def _from_last_step(watched: _Watched, make: Callable[[Label, State], Result]) -> Result | None:
+def _from_last_step[Result](watched: _Watched, make: Callable[[Label, State], Result]) -> Result | None:
     """Returns None, and prints the reason, if the state is not whole."""
     try:
         with watched.whole.held() as last:

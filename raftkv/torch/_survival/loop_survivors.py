@@ -45,7 +45,7 @@ class Survivors:
         """Whether they call the `state_dict`s after each step."""
         return False
 
-    def adopt(self, steps: Generator[int, None, None]) -> None:
+    def adopt(self, steps: Generator[int]) -> None:
         """Takes the generator of the loop, which must not outlive its world."""
 
     def restore(self, _run: TrainingRun, _verified: VerifiedState, _saved: Manifest | None, /) -> Restored | None:
@@ -133,7 +133,7 @@ class _Staying(Survivors):
     def keep_state(self) -> bool:
         return not self._whole.obstacle
 
-    def adopt(self, steps: Generator[int, None, None]) -> None:
+    def adopt(self, steps: Generator[int]) -> None:
         self._kept.loops.add(steps)
 
     def restore(self, run: TrainingRun, verified: VerifiedState, saved: Manifest | None, /) -> Restored | None:

@@ -50,7 +50,7 @@ DEFAULT_DUMP_WAIT_MS = 15_000
 DUMP_WAITS = 4
 """After an error, NCCL's watchdog sleeps for this many of those times, and then ends the process."""
 
-_OPEN: list["Survivor"] = []
+_OPEN: list[Survivor] = []
 """At most one: that of the training that has begun last."""
 
 

@@ -10,7 +10,7 @@ import pickle
 import weakref
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import pairwise
+from itertools import zip_longest
 from typing import Any, NamedTuple
 
 import torch
@@ -50,7 +50,7 @@ class _Mark(NamedTuple):
     sample: list[int]
 
     @classmethod
-    def of(cls, tensor: Tensor) -> "_Mark":
+    def of(cls, tensor: Tensor) -> _Mark:
         sample = tensor.view(-1)[:: max(1, tensor.numel() // SAMPLED_VALUES)]
         return cls(version_of(tensor), _as_bytes(_on_host(sample)).tolist())
 
@@ -72,7 +72,7 @@ class Copy:
     """For the tensors that an optimizer still has, by their places."""
 
     @classmethod
-    def of(cls, label: Label, values: State, state: State, optimizers: Sequence[Optimizer]) -> "Copy":
+    def of(cls, label: Label, values: State, state: State, optimizers: Sequence[Optimizer]) -> Copy:
         """Copies values of that state to host memory. Moments of its optimizers that are there already stay shared with them."""
         optimizers = [each for each in optimizers if type(each).__module__.startswith("torch.optim.")]  # they call their hooks
         moments = {each.data_ptr() for optimizer in optimizers for each in moments_of(optimizer)}
@@ -112,7 +112,7 @@ class Copy:
         values: State = _Unpickler(self).load()
         return values
 
-    def cloned(self) -> "Copy":
+    def cloned(self) -> Copy:
         """The same with tensors of its own, after a state has loaded these."""
         return replace(self, tensors=[*map(_on_host, self.tensors)], shared={})
 
@@ -127,7 +127,7 @@ class Copy:
                 dist.send(_as_bytes(tensor).to(collective_device()), rank)
 
     @classmethod
-    def receive(cls, label: Label, rank: int, state: State) -> "Copy":
+    def receive(cls, label: Label, rank: int, state: State) -> Copy:
         """From a worker that calls `send`. It may overwrite the trained weights of `state`, also if it fails."""
         header: list[Any] = [None] * 5
         dist.recv_object_list(header, rank)
@@ -135,7 +135,7 @@ class Copy:
         own = _plain_weights(state)
         tensors = [_place_for(shape, dtype, own.get(weights.get(place))) for place, (shape, dtype) in enumerate(kinds)]
         buffers = [_as_bytes(each) for each in tensors if each.numel()]
-        for buffer, following in pairwise([*buffers, None]):
+        for buffer, following in zip_longest(buffers, buffers[1:]):
             received = buffer if (device := collective_device()).type == "cpu" else torch.empty_like(buffer, device=device)
             receiving = dist.irecv(received, rank)
             if following is not None:

@@ -40,7 +40,7 @@ def test_ctrl_c_prints_no_traceback_at_any_moment(node: ServerCluster, phase: st
     assert codes.count("130") > len(codes) / 2
 
 
-def raftkv(node: ServerCluster, *words: str, **options: object) -> "subprocess.CompletedProcess[bytes]":
+def raftkv(node: ServerCluster, *words: str, **options: object) -> subprocess.CompletedProcess[bytes]:
     return subprocess.run([*RAFTKV, "--endpoints", node.endpoints[0], *words], capture_output=True, check=False, **options)
 
 

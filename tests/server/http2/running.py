@@ -33,7 +33,7 @@ class Running:
     def address(self) -> str:
         return f"{LOOPBACK}:{self.port}"
 
-    def client(self, **options: int) -> "Client":
+    def client(self, **options: int) -> Client:
         channel = grpc.aio.insecure_channel(self.address, options=[(f"grpc.{name}", value) for name, value in options.items()])
         self._channels.append(channel)
         return Client(channel)

@@ -59,7 +59,7 @@ def test_mutated_blocks_decode_as_in_another_decoder() -> None:
                 block[chance.randrange(len(block))] = chance.randrange(256)
             try:
                 expected = theirs.decode(bytes(block), raw=True)
-            except (oracle.HPACKError, IndexError):
+            except oracle.HPACKError, IndexError:
                 with pytest.raises(CompressionError):
                     ours.decode(bytes(block))
                 break

@@ -62,7 +62,7 @@ class Dev:
     def output(self) -> str:
         return self.process.log.read_text() if self.process.log.exists() else ""
 
-    def until(self, pattern: str, *, start: int = 0) -> "re.Match[str]":
+    def until(self, pattern: str, *, start: int = 0) -> re.Match[str]:
         """Waits for output that matches the pattern, from `start` on. Returns the first match."""
         for _ in range(1200):
             if match := re.compile(pattern).search(self.output, start):

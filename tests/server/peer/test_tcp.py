@@ -89,7 +89,7 @@ class Node:
     async def listen(self) -> None:
         self.port = await self.peers.listen("127.0.0.1", self.port, self.inbox)
 
-    def meet(self, others: "Iterable[Node]") -> None:
+    def meet(self, others: Iterable[Node]) -> None:
         addresses = {node.node_id: node.address for node in others}
         self.inbox.know(addresses)
         self.peers.set_members(addresses)

@@ -65,7 +65,7 @@ def test_patience_ends_where_there_is_no_leader() -> None:
             cluster.network.isolate(node.node_id)
         try:
             await follower.replica.call_leader(KIND, b"")
-        except (LeaderFailureTimeoutError, RequestTimeoutError):
+        except LeaderFailureTimeoutError, RequestTimeoutError:
             return
         raise AssertionError("answered without a leader")
 

@@ -170,7 +170,7 @@ def test_what_a_leader_finds_checkpointed_must_be_told_too() -> None:
     assert made.renew([1], 1.0).understated == [1]
 
 
-def taking_over(made: LeaseExpiryQueue, leases: dict[int, Lease], *, slices: int = 1) -> Generator[None, None, None]:
+def taking_over(made: LeaseExpiryQueue, leases: dict[int, Lease], *, slices: int = 1) -> Generator[None]:
     """A leader that began at 0 and has run only so many slices of taking over."""
     steps = made.begin(leases, 0.0, 1.0)
     for _ in range(slices):

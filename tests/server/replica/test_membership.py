@@ -31,7 +31,7 @@ from raftkv.server.storage.identity import Identity
 from raftkv_chaos.rigs.replicas import CLUSTER, ReplicaCluster, ReplicaNode, insist, simulate, until
 
 
-def change(node: ReplicaNode, action: "ChangeMember.Action", member_id: int, **facts: Any) -> Reply[Any]:
+def change(node: ReplicaNode, action: ChangeMember.Action, member_id: int, **facts: Any) -> Reply[Any]:
     message = ChangeMember(action=action, member=Member(ID=member_id, **facts))
     return node.replica.propose_conf_change(body(CHANGE_MEMBER, message.SerializeToString()))
 
@@ -444,7 +444,7 @@ async def persist(cluster: ReplicaCluster, what: Any, member: int) -> None:
         node = cluster.rng.choice([node for node in alive(cluster) if node.node_id != member])
         try:
             await what(node, member)
-        except (MemberExistsError, NotLearnerError, MemberNotFoundError):
+        except MemberExistsError, NotLearnerError, MemberNotFoundError:
             return
         except RequestError:
             await asyncio.sleep(0.2)

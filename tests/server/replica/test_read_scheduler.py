@@ -47,7 +47,7 @@ async def test_long_reads_take_turns() -> None:
 
 
 async def test_an_error_in_a_later_slice_reaches_the_caller() -> None:
-    def failing() -> Generator[None, None, None]:
+    def failing() -> Generator[None]:
         yield
         raise CompactedError
 
@@ -72,7 +72,7 @@ async def test_a_bug_in_a_read_costs_that_call_and_nothing_else() -> None:
 async def test_a_caller_that_gives_up_ends_the_work() -> None:
     closed = asyncio.Event()
 
-    def endless() -> Generator[None, None, None]:
+    def endless() -> Generator[None]:
         try:
             while True:
                 yield
@@ -130,7 +130,7 @@ async def test_a_read_does_not_wait_for_much_longer_ones() -> None:
 
 
 async def test_disk_that_cannot_be_read_ends_the_node_in_whatever_slice() -> None:
-    def damaged() -> Generator[None, None, None]:
+    def damaged() -> Generator[None]:
         yield
         raise StorageError("checksum mismatch")
 

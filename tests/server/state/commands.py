@@ -45,7 +45,7 @@ class Machine:
         self.engine.write(Batch(rows=self.state.seal()), sync=True)
         self.state.written()
 
-    def restarted(self) -> "Machine":
+    def restarted(self) -> Machine:
         """A state machine that is loaded from the written rows."""
         self.write()
         return Machine(self.engine)

@@ -54,7 +54,7 @@ def mode(path: Path) -> int:
     return path.stat().st_mode & 0o777
 
 
-def child(script: str, *arguments: str) -> "subprocess.Popen[str]":
+def child(script: str, *arguments: str) -> subprocess.Popen[str]:
     return subprocess.Popen([sys.executable, "-c", script, *arguments], stdout=subprocess.PIPE, text=True)
 
 

@@ -36,7 +36,7 @@ def disk(tmp_path: Path, library: Path) -> Control:
     return Control(library, folder=tmp_path, data=tmp_path / "data", clock=ManualClock())
 
 
-def python_on(disk: Control, program: str, path: Path) -> "subprocess.Popen[str]":
+def python_on(disk: Control, program: str, path: Path) -> subprocess.Popen[str]:
     command = [sys.executable, "-c", PREAMBLE + program, str(path)]
     return subprocess.Popen(
         command, env={**os.environ, **disk.environment}, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True

@@ -35,7 +35,7 @@ class _NoTimers:
     def time(self) -> float:
         return 0.0
 
-    def call_later(self, *_: object) -> "_NoTimers":
+    def call_later(self, *_: object) -> _NoTimers:
         return self
 
     def cancel(self) -> None:

@@ -45,7 +45,7 @@ def find(path: str, seed: int) -> None:  # noqa: ARG001 (a finder takes a seed)
     arguments.append("--assert=plain")  # to rewrite assertions, pytest would import its plugin raftkv without the planted bug
     try:
         status = pytest.main(arguments, plugins=[failures])
-    except (pytest.PytestUnraisableExceptionWarning, ExceptionGroup):  # also for sockets that a failed test left open
+    except pytest.PytestUnraisableExceptionWarning, ExceptionGroup:  # also for sockets that a failed test left open
         if failures.first is None:
             raise
         status = pytest.ExitCode.TESTS_FAILED

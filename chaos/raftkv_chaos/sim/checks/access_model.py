@@ -67,7 +67,7 @@ class AccessModel:
         """Whether the user exists with that password, as SimPasswords hashes it."""
         return name in self.users and self.users[name].password_hash == sha256(password.encode()).digest()
 
-    def after(self, command: Command, index: int) -> "AccessModel":
+    def after(self, command: Command, index: int) -> AccessModel:
         """Returns the model after a committed command. The workload never changes the user root once it has its role."""
         kind = command.WhichOneof("body") or ""
         if not kind.startswith(("auth_", "user_", "role_")) or (self.enabled and command.user != ROOT):

@@ -239,7 +239,7 @@ class Convergence:
                                     put, auth_info=AuthInfo(ROOT, auth.revision) if auth.enabled else None
                                 )
                             return
-                    except (RequestError, TimeoutError):
+                    except RequestError, TimeoutError:
                         pass
                     await asyncio.sleep(POLL_INTERVAL_S)
         except TimeoutError:

@@ -65,7 +65,7 @@ class KeyModel:
         if (response.succeeded, len(response.responses)) != (expected["succeeded"], len(expected["responses"])):
             return False
         steps = map(_content, request.success if response.succeeded else request.failure)
-        return all(map(self._agrees, steps, map(_content, response.responses), expected["responses"]))
+        return all(map(self._agrees, steps, map(_content, response.responses), expected["responses"], strict=False))
 
 
 def _range_agrees(request: rpc.RangeRequest, response: rpc.RangeResponse, rows: Sequence[Row]) -> bool:

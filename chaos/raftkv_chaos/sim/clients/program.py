@@ -3,7 +3,7 @@
 import asyncio
 from math import inf
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -18,8 +18,6 @@ from raftkv_chaos.sim.cluster import MAX_MACHINES
 from raftkv_chaos.sim.knobs import STORE
 from raftkv_chaos.sim.machine.process import CLUSTER_NAME, ClientProcess
 from raftkv_chaos.sim.machine.proxy import Proxy
-
-T = TypeVar("T", bound=Message)
 
 RESTART_DELAYS_S = (0.1, 0.1, 1.0, 5.0)
 POLL_INTERVAL_S = 0.1
@@ -130,7 +128,7 @@ class Program(SimClient):
             self.cluster.on_response()
         return result
 
-    async def attempt(
+    async def attempt[T: Message](
         self, f: str, fields: Fields, method: Method[T], request: Message, timeout_s: float | None = None
     ) -> T | None:
         """Makes a call that the store's model does not know, and records its start. The caller records the response."""

@@ -9,7 +9,6 @@ barrier   a wait does not return before the release; a double barrier is neither
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import aclosing, suppress
-from typing import TypeVar
 
 from raftkv.errors import RaftKVError
 from raftkv.pb.kv import KeyValue
@@ -20,8 +19,6 @@ from raftkv_chaos.sim.checks.translation import to_bytes, to_text
 from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.clients.keys import PREFIX
 from raftkv_chaos.sim.clients.locks import OFFICE, TTL_S, WAIT_TIMEOUT_S, Holder
-
-T = TypeVar("T")
 
 COMPARE_INTERVAL_S = 0.5
 
@@ -174,6 +171,6 @@ class Sharer(Holder):
                     self.cluster.report(ViolationError("barrier", f"{barrier} was entered late, while {inside} is inside"))
 
 
-async def _until(states: AsyncGenerator[T, None], condition: Callable[[T], bool]) -> None:
+async def _until[T](states: AsyncGenerator[T], condition: Callable[[T], bool]) -> None:
     while not condition(await anext(states)):
         pass

@@ -104,7 +104,7 @@ class Survivors:
 
     # --- the launcher ----------------------------------------------------------------------------------------------
 
-    def begin(self, places: Sequence[Place], training: Sequence["asyncio.Task[str]"]) -> None:
+    def begin(self, places: Sequence[Place], training: Sequence[asyncio.Task[str]]) -> None:
         """Starts the part of each worker that waits for the end of the round."""
         self._stopping.clear()
         self._last_offers, self._offers = self._offers, {}
@@ -154,7 +154,7 @@ class Survivors:
         record = self.record
         return self._client.job(place).handover(save_timeout=SAVE_TIMEOUT_S if record.saves else None, stay=record.stays)
 
-    async def _survive(self, place: Place, training: "asyncio.Task[str]") -> None:
+    async def _survive(self, place: Place, training: asyncio.Task[str]) -> None:
         """Returns if the worker dies."""
         async with self._handover(place) as handover:
             while not await handover.round_over(timeout=0.1) and not (self.record.stays and self._stopping.is_set()):

@@ -60,7 +60,7 @@ class Collectives:
     """By job."""
     trapped: set[int] = field(default_factory=set)
     """The tokens of worlds whose workers stop for a signal by their own means, and exit with 0."""
-    _arrived: defaultdict[tuple[int, int], list[tuple["asyncio.Future[bool]", bool]]] = field(
+    _arrived: defaultdict[tuple[int, int], list[tuple[asyncio.Future[bool], bool]]] = field(
         default_factory=lambda: defaultdict(list)
     )
 
@@ -147,7 +147,7 @@ class Trainer(Program):
                 await self._launch(NodeAgent(self.node, wait_for_cool_down=self.number % 3 > 0))
             except PreemptedError:
                 self._requeues += 1
-            except (JobClosedError, NodeExcludedError, NodeReplacedError):
+            except JobClosedError, NodeExcludedError, NodeReplacedError:
                 await asyncio.sleep(1.0)
             if (status := self.node.status) is not None and status.outcome == pb.SUCCEEDED:
                 if status.other_run:
@@ -211,7 +211,7 @@ class Trainer(Program):
             for each in (*workers, restored):
                 each.cancel()
 
-    async def _poll(self, agent: NodeAgent, workers: list["asyncio.Task[str]"]) -> str:
+    async def _poll(self, agent: NodeAgent, workers: list[asyncio.Task[str]]) -> str:
         mean_s = self.rng.choice((2.0, 5.0 if self.survivors.record.hands_over else 8.0))
         event_at = self.loop.time() + self.rng.expovariate(1 / mean_s)
         while True:
@@ -255,7 +255,7 @@ class Trainer(Program):
             event = self.rng.choice(("killed", "disconnected"))
         return event
 
-    async def _disturb(self, workers: list["asyncio.Task[str]"]) -> str:
+    async def _disturb(self, workers: list[asyncio.Task[str]]) -> str:
         """Lets something happen to the node. Returns the outcome of its round, if that ends."""
         event = self._draw_event()
         if event in {"failed", "fatal", "restart", "leave", "signalled"}:

@@ -11,7 +11,7 @@ import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -21,8 +21,6 @@ from raftkv.server.rpc.method import Call
 from raftkv_chaos.faults import CLIENTS, Link
 from raftkv_chaos.sim.machine.network import ORDER_GAP_S, SimNetwork
 from raftkv_chaos.sim.machine.node import NodeInstance, SimMachine
-
-T = TypeVar("T", bound=Message)
 
 AMBIGUOUS_CODES = frozenset(
     {Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED, Code.INTERNAL, Code.UNKNOWN, Code.DATA_LOSS}
@@ -52,7 +50,7 @@ class SimCaller:
         """Returns the latency between a client and a node, in one direction."""
         return self._rng.uniform(*LATENCY_S)
 
-    async def call(
+    async def call[T: Message](
         self,
         machine: SimMachine,
         path: str,
@@ -101,7 +99,7 @@ def _links(number: int) -> tuple[Link, Link]:
     return (CLIENTS, number), (number, CLIENTS)
 
 
-def _parse(response: Any, response_type: type[T]) -> T:
+def _parse[T: Message](response: Any, response_type: type[T]) -> T:
     """Handlers return a message, its bytes, or a list of parts."""
     if isinstance(response, list):
         response = b"".join(response)
@@ -115,7 +113,7 @@ class _PendingCall:
     """A unary call in progress."""
 
     def __init__(
-        self, caller: SimCaller, instance: NodeInstance, request: Message, call: Call, outcome: "asyncio.Future[Any]"
+        self, caller: SimCaller, instance: NodeInstance, request: Message, call: Call, outcome: asyncio.Future[Any]
     ) -> None:
         self._caller = caller
         self._instance = instance

@@ -12,7 +12,7 @@ import random
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from sortedcontainers import SortedDict
 
@@ -24,8 +24,6 @@ from raftkv.server.storage.engine import Batch, Rows, Table
 from raftkv.server.storage.memory import MemoryEngine, MemoryView
 from raftkv.server.storage.thread import DEFAULT_LIMIT, result_or_exception
 from raftkv_chaos.sim.machine.machine_time import MachineTime
-
-T = TypeVar("T")
 
 MAX_BACKGROUND_S = 2.0
 """The longest duration of a defragmentation, which has a thread of its own."""
@@ -207,17 +205,17 @@ class SimEngine(MemoryEngine):
 
     # --- restart -----------------------------------------------------------------------------------
 
-    def prepared(self) -> "SimEngine":
+    def prepared(self) -> SimEngine:
         """Returns the engine for the node's first start, after this one has initialized the disk."""
         return self._successor()
 
-    def copy(self) -> "SimEngine":
+    def copy(self) -> SimEngine:
         """Returns a snapshot of the volume."""
         copy = SimEngine()
         copy.write(Batch({table: dict(rows) for table, rows in self._tables.items()}), sync=True)
         return copy.prepared()
 
-    def _successor(self) -> "SimEngine":
+    def _successor(self) -> SimEngine:
         """Returns the engine after a restart. Unsynced writes that survived are durable from now on, because the node starts
         from them.
         """
@@ -292,7 +290,7 @@ class SimStorage:
         """Whether the disk has a fault, or is still busy with a job from the time of one."""
         return bool(self.hung or self.delay_s or self.stall_s or (self._delayed and self._jobs))
 
-    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         if self._stopped:
             raise asyncio.CancelledError
         assert not self.full(), "the caller must check full()"
@@ -300,7 +298,7 @@ class SimStorage:
         if len(self._jobs) == 1:
             self._work()
 
-    def submit_background(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit_background[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         self._time.call_later(MAX_BACKGROUND_S * self._rng.random(), done, result_or_exception(job))
 
     def full(self) -> bool:

@@ -12,7 +12,7 @@ from typing import Any
 class LocalSocket(asyncio.Transport):
     """One end. It delivers in order, and not before the time that `stalled_until` returns."""
 
-    peer: "LocalSocket"
+    peer: LocalSocket
 
     def __init__(self, loop: asyncio.AbstractEventLoop, protocol: asyncio.Protocol, stalled_until: Callable[[], float]) -> None:
         super().__init__({"socket": SimpleNamespace(getsockopt=lambda *_: struct.pack("iII", 0, os.geteuid(), 0))})
@@ -20,7 +20,7 @@ class LocalSocket(asyncio.Transport):
         self._sent: deque[bytes | None] = deque()
         self._closed = False
 
-    def connect(self, peer: "LocalSocket") -> None:
+    def connect(self, peer: LocalSocket) -> None:
         """Joins two ends."""
         self.peer, peer.peer = peer, self
         for end in (peer, self):

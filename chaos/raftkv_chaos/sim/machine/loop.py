@@ -12,9 +12,7 @@ from collections.abc import Callable, Coroutine
 from contextvars import Context, copy_context
 from heapq import heappop, heappush
 from itertools import count
-from typing import Any, Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Protocol
 
 BUSY_TURNS, BUSY_S = 10_000, 0.001
 """So many turns of the loop within so little virtual time are a busy loop. Heavy load makes turns long, not many."""
@@ -113,7 +111,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         return self._virtual.elapsed
 
-    def create_task(self, coro: Any, **options: Any) -> "asyncio.Task[Any]":
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         return NumberedTask(next(self._task_numbers), coro, loop=self, **options)
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> Any:  # type: ignore[override] # untyped arguments
@@ -176,7 +174,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
                 try:
                     if timer.callback is not None:
                         timer.context.run(timer.callback, *timer.args)
-                except (SystemExit, KeyboardInterrupt):
+                except SystemExit, KeyboardInterrupt:
                     raise
                 except BaseException as error:  # noqa: BLE001 (as asyncio does)
                     self.call_exception_handler({"message": f"Exception in callback {timer.callback}", "exception": error})
@@ -203,7 +201,7 @@ class LoopClock:
         self.now = loop.time
 
 
-def run(main: Coroutine[Any, Any, T]) -> T:
+def run[T](main: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine under virtual time and returns its result."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(main)

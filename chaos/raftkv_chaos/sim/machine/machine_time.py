@@ -43,7 +43,7 @@ class Handle:
 class MachineTime:
     """The part of an event loop that nodes use, and raftkv's Clock."""
 
-    create_task: Callable[..., "asyncio.Task[Any]"]
+    create_task: Callable[..., asyncio.Task[Any]]
     """Set by the owner of the process's tasks."""
     name = ""
     """For log lines."""

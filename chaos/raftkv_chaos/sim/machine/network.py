@@ -284,7 +284,7 @@ class SimNetwork:
 
     # --- snapshots -------------------------------------------------------------------------------------------------
 
-    async def stream(self, message: InstallSnapshot, frames: AsyncGenerator[bytes, None]) -> None:
+    async def stream(self, message: InstallSnapshot, frames: AsyncGenerator[bytes]) -> None:
         """Transfers a snapshot."""
         await asyncio.sleep(self._latency_s())
         node = self._nodes.get(message.target)
@@ -302,9 +302,7 @@ class SimNetwork:
             raise PeerError("connection reset" if arrival.cancelled() else str(error))
 
     @staticmethod
-    async def _receive(
-        node: ConnectedNode, message: InstallSnapshot, chunks: AsyncGenerator[bytes, None]
-    ) -> RaftKVError | None:
+    async def _receive(node: ConnectedNode, message: InstallSnapshot, chunks: AsyncGenerator[bytes]) -> RaftKVError | None:
         """Returns the receiver's error, which the sender reports."""
         async with aclosing(chunks):
             try:
@@ -316,7 +314,7 @@ class SimNetwork:
                 return error
         return None
 
-    async def _transfer(self, link: Link, frames: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+    async def _transfer(self, link: Link, frames: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
         async with aclosing(frames):
             async for frame in frames:
                 await self._wait_for_link(link)

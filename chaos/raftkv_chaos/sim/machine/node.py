@@ -9,10 +9,10 @@ stop.
 
 import asyncio
 import random
-from collections.abc import Callable, Coroutine, Generator, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from contextvars import copy_context
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv import __version__
 from raftkv.config import ServerConfig
@@ -60,8 +60,6 @@ from raftkv_chaos.sim.machine.passwords import SimPasswords
 from raftkv_chaos.sim.machine.sockets import CURRENT_HOST, Host
 from raftkv_chaos.sim.machine.spans import DroppedSpans
 
-T = TypeVar("T")
-
 CLUSTER_ID = 77
 ALL_WRITES = 1 << 30
 CANCEL_INTERVAL_S = 0.001
@@ -86,16 +84,17 @@ class ProcessTasks(asyncio.TaskGroup):
         self._running: dict[asyncio.Task[Any], None] = {}
         self._stopped = False
 
-    def create_task(
-        self, coro: Generator[Any, None, T] | Coroutine[Any, Any, T], *, name: str | None = None, context: Any = None
+    def create_task[T](
+        self, coro: Coroutine[Any, Any, T], *, name: str | None = None, context: Any = None, eager_start: bool | None = None
     ) -> asyncio.Task[T]:
         """Starts a task on this machine."""
+        assert not eager_start
         task = self._eventloop.create_task(coro, name=name, context=context or self._context.copy())
         self._running[task] = None
         task.add_done_callback(self._on_task_end)
         return task
 
-    def create_handler(self, coro: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def create_handler[T](self, coro: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Starts a task whose error fails only its call."""
         task = self.create_task(coro)
         task.remove_done_callback(self._on_task_end)
@@ -124,10 +123,10 @@ class Environment:
         loop: asyncio.AbstractEventLoop,
         network: SimNetwork,
         *,
-        on_step: Callable[["NodeInstance"], None],
-        on_send: Callable[[Message, "NodeInstance"], None],
-        on_exit: Callable[["NodeInstance", BaseException], None],
-        on_failpoint: Callable[["NodeInstance", str], None],
+        on_step: Callable[[NodeInstance], None],
+        on_send: Callable[[Message, NodeInstance], None],
+        on_exit: Callable[[NodeInstance, BaseException], None],
+        on_failpoint: Callable[[NodeInstance, str], None],
         training: bool = False,
     ) -> None:
         """`on_exit` is called when a node exits by itself, `on_failpoint` at each failpoint. With `training`, nodes also serve
@@ -148,7 +147,7 @@ class Environment:
 class NodeInstance:
     """A node's process, from a start to the next stop."""
 
-    def __init__(self, environment: Environment, machine: "SimMachine", knobs: Knobs, rng: random.Random) -> None:
+    def __init__(self, environment: Environment, machine: SimMachine, knobs: Knobs, rng: random.Random) -> None:
         """Raises StorageError if the disk has no valid data."""
         self._environment = environment
         self.number = machine.number
@@ -263,7 +262,7 @@ class NodeInstance:
             self._environment.on_step(self)
             self.time.spent_s = spent_s  # what the checks read costs the node nothing
 
-    def _on_replica_failure(self, failed: "asyncio.Future[None]") -> None:
+    def _on_replica_failure(self, failed: asyncio.Future[None]) -> None:
         if failed.cancelled() or self.stopped:
             return
         error = failed.exception()
@@ -275,7 +274,7 @@ class NodeInstance:
             self._environment.on_exit(self, error)
 
 
-def _settings(cluster_id: int, machine: "SimMachine", knobs: Knobs, unix_s: float) -> ReplicaSettings:
+def _settings(cluster_id: int, machine: SimMachine, knobs: Knobs, unix_s: float) -> ReplicaSettings:
     return ReplicaSettings(
         cluster_id=cluster_id,
         node_id=machine.member_id,

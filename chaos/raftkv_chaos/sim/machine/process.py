@@ -20,7 +20,7 @@ from itertools import count
 from math import inf
 from random import Random
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 from raftkv.client.exit_handlers import HELD_LEASES
@@ -31,8 +31,6 @@ from raftkv_chaos.sim.machine.local_socket import LocalSocket
 from raftkv_chaos.sim.machine.loop import NumberedTask, Timer
 from raftkv_chaos.sim.machine.node import CANCEL_INTERVAL_S
 from raftkv_chaos.sim.machine.sockets import Host
-
-T = TypeVar("T")
 
 CLUSTER_NAME = "raftkv"
 LATENESS_S = 1e-9
@@ -107,7 +105,7 @@ class ClientProcess(asyncio.AbstractEventLoop):
         else:
             self.evaluate(timer.callback, *timer.args)
 
-    def evaluate(self, function: Callable[..., T], *args: Any) -> T:
+    def evaluate[T](self, function: Callable[..., T], *args: Any) -> T:
         """Calls a function within this process. During a pause, that shows what the program would see if it continued now."""
         outer, outer_suspended_s = asyncio._get_running_loop(), _BOOT_CLOCK._suspended_s
         asyncio._set_running_loop(self)
@@ -118,10 +116,10 @@ class ClientProcess(asyncio.AbstractEventLoop):
             asyncio._set_running_loop(outer)
             _BOOT_CLOCK._suspended_s = outer_suspended_s
 
-    def create_future(self) -> "asyncio.Future[Any]":
+    def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
-    def create_task(self, coro: Any, **options: Any) -> "asyncio.Task[Any]":
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         task = NumberedTask(next(self._task_numbers), coro, loop=self, **options)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)

@@ -49,7 +49,7 @@ class Proxy:
     rejections: dict[str, list[RequestError]] = field(default_factory=dict)
     """By the name of a method: the responses to its next calls, which reach no member."""
     is_down: bool = False
-    relays: list["Relay"] = field(default_factory=list)
+    relays: list[Relay] = field(default_factory=list)
 
     def crash(self) -> None:
         """Closes its connections, and refuses new ones."""
@@ -57,7 +57,7 @@ class Proxy:
         for relay in self.relays:
             relay.close()
 
-    def connect(self, loop: ClientProcess, client: Any, context: ssl.SSLContext | None, host: str | None) -> "Relay":
+    def connect(self, loop: ClientProcess, client: Any, context: ssl.SSLContext | None, host: str | None) -> Relay:
         """Raises ssl.SSLError and ConnectionRefusedError."""
         if self.is_down:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "refused")

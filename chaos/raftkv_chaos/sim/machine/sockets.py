@@ -93,9 +93,9 @@ class Socket:
 class ConnectionEnd(asyncio.Transport):
     """One end of a connection."""
 
-    other: "ConnectionEnd"
+    other: ConnectionEnd
 
-    def __init__(self, sockets: "Sockets", host: Host, target: int) -> None:
+    def __init__(self, sockets: Sockets, host: Host, target: int) -> None:
         super().__init__({"socket": Socket()})
         self.host = host
         self.known = True
@@ -370,7 +370,7 @@ class Sockets:
 
     # --- machines --------------------------------------------------------------------------------------------------
 
-    def join(self, member_id: int, node: ConnectedNode) -> "SocketTransport":
+    def join(self, member_id: int, node: ConnectedNode) -> SocketTransport:
         """Starts a node and its peer listener."""
         peers = SocketTransport(member_id, node)
         self.listen(Host(node.number, node.time), lambda: InboundConnection(peers.tcp))

@@ -73,7 +73,7 @@ class Disk:
         """Whether `state` has a member that has run with this disk."""
         return self.node_id in state.members and state.members[self.node_id].directory == self.directory
 
-    def accepts(self, other: "Disk") -> bool:
+    def accepts(self, other: Disk) -> bool:
         """As raftkv.server.peer.admission."""
         if other.node_id in self.state.removed:
             return False
@@ -99,7 +99,7 @@ class Host:
     server_wakes_at: float = 0.0
     owner_wakes_at: float = 0.0
     cut_until: float = 0.0
-    quorum: list["Host"] = field(default_factory=list)
+    quorum: list[Host] = field(default_factory=list)
     """The one that it is part of in this step."""
 
     @property

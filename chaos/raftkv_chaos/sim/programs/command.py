@@ -83,9 +83,7 @@ def programs(
     sys.exit(1 if failed else 0)
 
 
-def _results(
-    seeds: range, recipes: tuple[str, ...], jobs: int, *, threads: bool, every_await: bool
-) -> Generator[Result, None, None]:
+def _results(seeds: range, recipes: tuple[str, ...], jobs: int, *, threads: bool, every_await: bool) -> Generator[Result]:
     with ExitStack() as stack:
         run: Callable[[Program], Result] = partial(explore, every_await=every_await)
         if threads:

@@ -6,13 +6,12 @@ The same coroutines drive `Client` and `BlockingClient`: on a thread, the method
 """
 
 import asyncio
-from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from traceback import format_exception
-from typing import Any, ClassVar, NamedTuple, Protocol, TypeVar
+from typing import Any, ClassVar, NamedTuple, Protocol
 
 from raftkv.errors import ClientClosedError, LostError, OutcomeUnknownError, WaitCancelledError
 from raftkv.recipes.session import UNREACHABLE_ERRORS
@@ -20,7 +19,6 @@ from raftkv_chaos.sim.checks.violation import Violation
 from raftkv_chaos.sim.programs.program import Fault, Program, Step, Steps
 
 Work = Callable[..., Coroutine[Any, Any, Any]]
-AnyWork = TypeVar("AnyWork", bound=Work)
 Errors = tuple[type[BaseException], ...]
 
 JUDGE = -1
@@ -69,7 +67,9 @@ class Action(NamedTuple):
     choices: Mapping[str, Sequence[Any]]
 
 
-def action(weight: float = 1, *, has_body: bool = False, **choices: Sequence[Any]) -> Callable[[AnyWork], AnyWork]:
+def action[AnyWork: Work](
+    weight: float = 1, *, has_body: bool = False, **choices: Sequence[Any]
+) -> Callable[[AnyWork], AnyWork]:
     """Marks a method as an action. It gets the task, and one of the `choices` for each keyword argument."""
 
     def mark(method: AnyWork) -> AnyWork:

@@ -28,7 +28,7 @@ class Step:
     number: int
     action: str
     options: Mapping[str, Any]
-    body: "tuple[Step, ...] | None" = None
+    body: tuple[Step, ...] | None = None
     cancellation: Cancellation | None = None
 
     def lines(self) -> Iterator[str]:
@@ -87,18 +87,18 @@ class Program:
         for script in self.scripts:
             yield from _walk(script.steps)
 
-    def with_cancellation(self, step: Step, cancellation: Cancellation | None) -> "Program":
+    def with_cancellation(self, step: Step, cancellation: Cancellation | None) -> Program:
         """Returns the program with another cancellation of this step."""
         return self._replacing(step, (replace(step, cancellation=cancellation),))
 
-    def reduced(self, fails: "Callable[[Program], bool]") -> "Program":
+    def reduced(self, fails: Callable[[Program], bool]) -> Program:
         """Removes tasks, faults, client options, steps and cancellations one at a time, as long as the program still fails."""
         program = self
         while smaller := next(filter(fails, program._smaller()), None):
             program = smaller
         return program
 
-    def _smaller(self) -> "Iterator[Program]":
+    def _smaller(self) -> Iterator[Program]:
         for script in self.scripts:
             yield replace(self, scripts=tuple(each for each in self.scripts if each is not script))
         for fault in self.faults:
@@ -110,7 +110,7 @@ class Program:
             if step.cancellation:
                 yield self.with_cancellation(step, None)
 
-    def _replacing(self, old: Step, new: Steps) -> "Program":
+    def _replacing(self, old: Step, new: Steps) -> Program:
         def rebuild(steps: Steps) -> Iterator[Step]:
             for step in steps:
                 if step is old:

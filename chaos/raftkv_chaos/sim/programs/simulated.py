@@ -176,7 +176,7 @@ class _Canceller:
                 self._task.uncancel()
 
     @types.coroutine
-    def _drive(self, work: Coroutine[Any, Any, None]) -> Generator[Any, None, None]:
+    def _drive(self, work: Coroutine[Any, Any, None]) -> Generator[Any]:
         with suppress(StopIteration):
             awaited = work.send(None)
             while True:
@@ -188,7 +188,7 @@ class _Canceller:
                 else:
                     awaited = work.send(None)
 
-    def _on_await(self, awaited: "asyncio.Future[Any] | None") -> None:
+    def _on_await(self, awaited: asyncio.Future[Any] | None) -> None:
         self.awaits += 1
         if self._cancellation is None:
             return

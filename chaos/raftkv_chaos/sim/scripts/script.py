@@ -8,7 +8,7 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import AsyncExitStack, contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.client import Client
 from raftkv.errors import AnswerNotKeptError, CorruptClusterError, NoSpaceError, OutcomeUnknownError
@@ -16,8 +16,6 @@ from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.clients.program import Program
 from raftkv_chaos.sim.machine.process import CLUSTER_NAME
 from raftkv_chaos.sim.machine.proxy import Proxy
-
-T = TypeVar("T")
 
 TTL_S = 600
 PROXIED_SHARE = 0.4
@@ -49,7 +47,7 @@ class Stage(AsyncExitStack):
         self.push_async_callback(client.close)
         return client
 
-    def start(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+    def start[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Runs `work` beside the script, which awaits the task for its result."""
         task = self.program.loop.create_task(work)
         task.add_done_callback(lambda _: task.cancelled() or task.exception())

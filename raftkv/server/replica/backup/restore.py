@@ -92,7 +92,7 @@ class SnapshotOrigin:
     directory_ids: frozenset[int] = frozenset()
     """Of the members. Empty in etcd's format, and from a member of 0.9."""
 
-    def continues(self, earlier: "SnapshotOrigin") -> bool:
+    def continues(self, earlier: SnapshotOrigin) -> bool:
         """False if the cluster has lost or replaced the data of the earlier snapshot, or is another one."""
         are_known = bool(self.directory_ids and earlier.directory_ids)
         return self.revision >= earlier.revision and not (are_known and self.directory_ids.isdisjoint(earlier.directory_ids))

@@ -8,14 +8,11 @@ import asyncio
 from base64 import b64encode
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 import bcrypt
 
 from raftkv.errors import RequestError, TooManyRequestsError
 from raftkv.server.threads import block_sigusr1
-
-T = TypeVar("T")
 
 DEFAULT_COST = 10
 MAX_PASSWORD_BYTES = 72
@@ -79,7 +76,7 @@ class PasswordHasher:
             return False
         return matching and bool(hashed)
 
-    async def _run_in_thread(self, work: Callable[[], T]) -> T:
+    async def _run_in_thread[T](self, work: Callable[[], T]) -> T:
         if self._waiting >= MAX_WAITING:
             raise TooManyRequestsError
         self._waiting += 1

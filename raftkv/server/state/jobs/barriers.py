@@ -137,7 +137,7 @@ class Barriers(RoundPart):
             del self.by_name[oldest]
             self._writer.delete(barrier_key(self.name, oldest))
 
-    def ended(self) -> "Barriers":
+    def ended(self) -> Barriers:
         """Drops their rows and timers, and returns the barriers of the next world."""
         for name, barrier in sorted(self.by_name.items()):
             self._drop_arrivals(name, barrier)

@@ -39,14 +39,14 @@ class Diagnosis(RoundPart):
         self.links: dict[str, dict[str, str]] = head.get("links", {})
         """The panel: for each of its nodes, the errors by partner."""
 
-    def in_next_world(self, members: Sequence[JobNode]) -> "Diagnosis":
+    def in_next_world(self, members: Sequence[JobNode]) -> Diagnosis:
         """On a single machine, a loopback address does no harm."""
         loopback = next((each.loopback for each in members if each.loopback), "")
         if loopback and len({(each.machine, each.link.rpartition(":")[0]) for each in members}) == 1:
             loopback = ""
         return Diagnosis(self._rounds, Stored({"links": self.links, "loopback": loopback}))
 
-    def reopened(self) -> "Diagnosis":
+    def reopened(self) -> Diagnosis:
         return Diagnosis(self._rounds, Stored({"stacks_lease": self.stacks_lease, "loopback": self.loopback}))
 
     def record_hang(self, hang: Hang | None) -> None:

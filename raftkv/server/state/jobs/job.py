@@ -37,7 +37,7 @@ from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 class Job(Part):
     """One job."""
 
-    def __init__(self, name: str, effects: "Effects[Job]", settings: JobSettings, stored: Stored = NOTHING_STORED) -> None:
+    def __init__(self, name: str, effects: Effects[Job], settings: JobSettings, stored: Stored = NOTHING_STORED) -> None:
         super().__init__(name, effects)
         self.config = Config(name, effects, settings, stored)
         self.nodes = Nodes(self.config, stored)

@@ -6,14 +6,13 @@ clock. The leader measures them (raftkv.server.replica.leader.job_timers) and pr
 
 import json
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from raftkv.pb.rendezvous import JobTimer
 from raftkv.server.state.jobs.keys import head_key
 from raftkv.server.state.jobs.writer import JobWriter
 
 Json = dict[str, Any]
-JobType = TypeVar("JobType")
 
 quote: Callable[[str], str] = json.encoder.encode_basestring
 """Encodes a JSON string."""
@@ -91,7 +90,7 @@ class Timers:
             self.observer.disarmed(timer)
 
 
-class Effects(Generic[JobType]):
+class Effects[JobType]:
     """Collects the effects of an entry, for all jobs."""
 
     def __init__(self, writer: JobWriter) -> None:

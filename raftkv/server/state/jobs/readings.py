@@ -43,7 +43,7 @@ class Reading(NamedTuple):
     pause_place: str
     pause_ms: int
     resumed_ms: int
-    activity: "WorkerReading.Activity"
+    activity: WorkerReading.Activity
     on_host: bool
     pid: int
     stood_still: bool
@@ -62,7 +62,7 @@ class NodeReadings(NamedTuple):
     overdue: bool
 
     @classmethod
-    def of(cls, readings: Readings) -> "NodeReadings":
+    def of(cls, readings: Readings) -> NodeReadings:
         return cls(readings.host, tuple(map(_reading_of, readings.workers)), readings.final, readings.overdue)
 
 

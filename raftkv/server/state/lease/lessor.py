@@ -68,7 +68,7 @@ class Lease:
         elif self.ordered is not None:
             self.ordered.clear(key, key + b"\0")
 
-    def copy(self) -> "Lease":
+    def copy(self) -> Lease:
         copied = Lease(self.id, self.ttl_s, self.remaining_s, frozen=self.frozen)
         copied.keys = self.keys.copy()
         copied.ordered = None if self.ordered is None else self.ordered.fork()

@@ -50,7 +50,7 @@ def parse_options(text: bytes) -> QuorumOptions:
     """
     try:
         found = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise InvalidArgumentError("raftkv: a lighthouse's options are a JSON object") from None
     names = {field.name for field in fields(QuorumOptions)}
     if not isinstance(found, dict) or not names.issuperset(found):

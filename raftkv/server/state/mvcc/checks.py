@@ -195,7 +195,7 @@ class _DeletedRanges:
             low, high = bisect_left(self.bounds, first), bisect_right(self.bounds, end)
             self.bounds[low:high] = ([] if low % 2 else [first]) + ([] if high % 2 else [end])
 
-    def take(self, other: "_DeletedRanges") -> None:
+    def take(self, other: _DeletedRanges) -> None:
         """Adds the ranges of `other`, which must not be used again. The smaller of the two determines the cost."""
         added = other.bounds
         if len(added) > len(self.bounds):

@@ -174,7 +174,7 @@ class LiveKeyIndex:
         stamp: int = self._stamps[at][place]
         return stamp >> VERSION_BITS
 
-    def copy(self) -> "LiveKeyIndex":
+    def copy(self) -> LiveKeyIndex:
         """A copy-on-write copy."""
         copied = LiveKeyIndex()
         copied.by_create_revision = copied._stamps = None
@@ -183,7 +183,7 @@ class LiveKeyIndex:
         self._own = copied._own.copy()
         return copied
 
-    def fork(self) -> "LiveKeyIndex":
+    def fork(self) -> LiveKeyIndex:
         """As `copy`, with stamps of its own, so that it can replace this index. Both have the same `by_create_revision`."""
         forked = self.copy()
         forked._stamps = [stamps[:] for stamps in self._stamps or []]  # noqa: SLF001 (its own class)

@@ -81,7 +81,7 @@ class StoreMetadata(NamedTuple):
         return _metadata.pack(*self)
 
     @classmethod
-    def decode(cls, row: bytes) -> "StoreMetadata":
+    def decode(cls, row: bytes) -> StoreMetadata:
         return cls(*_metadata.unpack(row))
 
 

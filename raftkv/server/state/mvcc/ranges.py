@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from heapq import merge
 from itertools import islice
 from operator import attrgetter, itemgetter
-from typing import Any, TypeAlias
+from typing import Any
 
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import RangeRequest, RangeResponse
@@ -47,7 +47,7 @@ _KVS = tag(RangeResponse, "kvs")
 
 Filter = Callable[[KeyValue], bool]
 
-_Sorted: TypeAlias = tuple[Any, bytes, bool]
+type _Sorted = tuple[Any, bytes, bool]
 """The sort key, the KeyValue or only its key, and whether it is the KeyValue."""
 
 _SORT_VALUES: dict[int, Callable[[KeyValue], Any]] = {
@@ -134,7 +134,7 @@ def read_range(read_view: ReadView, request: RangeRequest, response: RangeRespon
         response.count = read
 
 
-def _count(read_view: ReadView, selection: "_Selection", *, count_only: bool) -> SlicedWork[int | None]:
+def _count(read_view: ReadView, selection: _Selection, *, count_only: bool) -> SlicedWork[int | None]:
     """The number of keys in the range. None: the request reads all of them anyway, and counts them on the way."""
     first, end = selection.first, selection.end
     if selection.at == read_view.revision:

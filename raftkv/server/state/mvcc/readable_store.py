@@ -9,7 +9,6 @@
 """
 
 from collections.abc import Callable, Generator
-from typing import TypeVar
 
 from raftkv.errors import CompactedError
 from raftkv.pb.kv import KeyValue
@@ -27,8 +26,6 @@ from raftkv.server.state.mvcc.response_data import UNLIMITED, ResponseData
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork, begin
 from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import Overlay
-
-T = TypeVar("T")
 
 _STATE, _LIVE, _REVISIONS = Table.STATE, Table.LIVE, Table.REVISIONS
 
@@ -184,7 +181,7 @@ class ReadableStore:
         previous: bool = False,
         selector: EventSelector | None = None,
         wanted_bytes: Callable[[], int] = _no_read_ahead,
-    ) -> Generator[list[Event], None, None]:
+    ) -> Generator[list[Event]]:
         """The events of revisions `first` to `last` in order, in lists that are a slice of work each. The first list may be
         empty.
 
@@ -201,7 +198,7 @@ class ReadableStore:
 
     def _changes(
         self, first: int, last: int, selector: EventSelector, wanted_bytes: Callable[[], int]
-    ) -> Generator[list[Event], None, None]:
+    ) -> Generator[list[Event]]:
         read_view = self.read_view()
         try:
             read_view.pin()
@@ -211,7 +208,7 @@ class ReadableStore:
             read_view.release()
 
 
-def _released(read_view: ReadView, work: SlicedWork[T]) -> SlicedWork[T]:
+def _released[T](read_view: ReadView, work: SlicedWork[T]) -> SlicedWork[T]:
     try:
         return (yield from work)
     finally:

@@ -5,13 +5,11 @@ its first slice is returned as a plain value, so small requests have no overhead
 """
 
 from collections.abc import Generator
-from typing import TypeAlias, TypeVar, cast, overload
+from typing import cast, overload
 
 from raftkv.server.threshold import Threshold
 
-T = TypeVar("T")
-
-SlicedWork: TypeAlias = Generator[None, None, T]
+type SlicedWork[T] = Generator[None, None, T]
 """Work in slices with a result of type T."""
 
 SLICE_ROWS: Threshold = 500
@@ -21,7 +19,7 @@ SLICE_BYTES: Threshold = 1 << 20
 """Approximate number of bytes between two yields."""
 
 
-def begin(work: SlicedWork[T]) -> T | SlicedWork[T]:
+def begin[T](work: SlicedWork[T]) -> T | SlicedWork[T]:
     """Runs the first slice. Returns the result if the work is complete, else the remaining work."""
     try:
         next(work)
@@ -31,11 +29,11 @@ def begin(work: SlicedWork[T]) -> T | SlicedWork[T]:
 
 
 @overload
-def finish(work: SlicedWork[T]) -> T: ...
+def finish[T](work: SlicedWork[T]) -> T: ...
 
 
 @overload
-def finish(work: T) -> T: ...
+def finish[T](work: T) -> T: ...
 
 
 def finish(work: object) -> object:

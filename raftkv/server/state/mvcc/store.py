@@ -129,7 +129,7 @@ class MvccStore(ReadableStore):
                 operation.request_range.revision = revision
         try:
             response = yield from self._read_txn(reads, None, ResponseData(limit, min_keep=limit))
-        except (CompactedError, FutureRevisionError, ResponseTooLargeError):
+        except CompactedError, FutureRevisionError, ResponseTooLargeError:
             return None
         response.succeeded, response.header.revision = succeeded, revision
         for result in response.responses:

@@ -197,7 +197,7 @@ class TenantQuotas:
         for prefix in prefixes:
             self._add(prefix, size, keys)
 
-    def txn_usage(self) -> "_PrefixTxnUsage":
+    def txn_usage(self) -> _PrefixTxnUsage:
         """As QuotaAccounting."""
         return _PrefixTxnUsage(self)
 

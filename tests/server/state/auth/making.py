@@ -52,7 +52,7 @@ class AuthMachine(Machine):
         return outcome
 
 
-def grant(kind: "Permission.Type", key: bytes, range_end: bytes = b"") -> Permission:
+def grant(kind: Permission.Type, key: bytes, range_end: bytes = b"") -> Permission:
     """A permission."""
     return Permission(permType=kind, key=key, range_end=range_end)
 

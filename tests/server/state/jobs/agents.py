@@ -76,9 +76,9 @@ class Training:
         while True:
             try:
                 return await self._asked(ask)
-            except (LeaseNotFoundError, RoundOverError):
+            except LeaseNotFoundError, RoundOverError:
                 raise
-            except (RequestError, TimeoutError):
+            except RequestError, TimeoutError:
                 await asyncio.sleep(POLL_INTERVAL_S)
 
     async def change(self, **change: Any) -> pb.Standing:
@@ -127,7 +127,7 @@ class Agent:
             try:
                 async with asyncio.timeout(RENEW_S):
                     await Renewals(node.replica).renew(self.lease)
-            except (RequestError, TimeoutError):
+            except RequestError, TimeoutError:
                 node = self.training.node(other_than=node)
 
     async def _grant(self) -> None:

@@ -49,7 +49,7 @@ class Jobs:
     def rendezvous(self) -> Any:
         return self.log.machine.rendezvous
 
-    def restarted(self) -> "Jobs":
+    def restarted(self) -> Jobs:
         """The same on a machine that has read everything from its tables."""
         self.log.write()
         other = Jobs(self.settings, self.log.engine)

@@ -53,7 +53,7 @@ class Beats:
             except RoundOverError:
                 self.refused = True
                 return
-            except (RequestError, TimeoutError):
+            except RequestError, TimeoutError:
                 continue
             self.memory = answer.memory
 
