@@ -24,7 +24,7 @@ ENVIRONMENTS = {
     "gpu": os.environ.get("RAFTKV_TEST_GPUS"),
     "frameworks": find_spec("transformers"),
     "jax": find_spec("torch") and find_spec("jax"),
-    "torchft": find_spec("torchft"),
+    "torchft": os.environ.get("RAFTKV_TORCHFT_PYTHON"),
     "torch": find_spec("torch"),
     "ui": os.environ.get("RAFTKV_BROWSER"),
     "kubernetes": os.environ.get("RAFTKV_KUBERNETES"),

@@ -2,16 +2,16 @@
 
 import os
 import subprocess
-import sys
 from contextlib import contextmanager
 
 from tests.docs.pages import ROOT, blocks
 from tests.harness.raftkv import RaftkvCluster
+from tests.torchft.processes import TORCHFT_PYTHON
 
 
 @contextmanager
 def group(folder, endpoint):
-    command = [sys.executable, "-m", "torch.distributed.run", "--standalone", "group.py"]
+    command = [TORCHFT_PYTHON, "-m", "torch.distributed.run", "--standalone", "group.py"]
     environment = os.environ | {"TORCHFT_LIGHTHOUSE": f"http://first-job@{endpoint}"}
     with subprocess.Popen(command, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True) as process:
         try:

@@ -3,7 +3,6 @@
 import json
 import os
 import subprocess
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -11,9 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from tests.harness.raftkv import RaftkvCluster
-from tests.torchft.address import lighthouse, set_options
+from tests.torchft.processes import lighthouse, program, set_options
 
-SCRIPT = Path(__file__).with_name("replica_group.py")
 PATIENCE_S = 60.0
 
 
@@ -22,7 +20,7 @@ class ReplicaGroup:
 
     def __init__(self, name: str, address: str) -> None:
         environment = {**os.environ, "TORCHFT_LIGHTHOUSE": address, "RUST_LOG": "error"}
-        command = [sys.executable, str(SCRIPT), name, "0.1"]
+        command = program("replica_group.py", name, "0.1")
         self._process = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True)
         self.said: list[dict[str, Any]] = []
         self._changed = threading.Condition()

@@ -1,12 +1,21 @@
-"""`raftkv lighthouse` as a process, and the options of jobs."""
+"""The processes of these tests: `raftkv lighthouse`, and the programs that import torchft."""
 
+import os
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 COMMAND = (sys.executable, "-m", "raftkv_cli.main")
+TORCHFT_PYTHON = os.environ["RAFTKV_TORCHFT_PYTHON"]
+"""Python 3.13, with torchft. It cannot import raftkv or the harness."""
+
+
+def program(name: str, *arguments: str) -> list[str]:
+    """Returns the command that runs a file of programs/."""
+    return [TORCHFT_PYTHON, str(Path(__file__).with_name("programs") / name), *arguments]
 
 
 @contextmanager
