@@ -152,7 +152,7 @@ class DirectClient(Client):
 
     def _attempt(
         self,
-        connection: DirectConnection,
+        connection: "DirectConnection",
         attempt: UnaryCall,
         dispatcher: CallDispatcher,
         failures: FailedAttempts,
@@ -174,7 +174,7 @@ class DirectClient(Client):
             self._idle.append(connection)
         return result.body if result.code == Code.OK else error_of(result)
 
-    def _take(self, dispatcher: CallDispatcher, timeout: float) -> DirectConnection | None:
+    def _take(self, dispatcher: CallDispatcher, timeout: float) -> "DirectConnection | None":
         """A connection to the current endpoint; None: the dispatcher has to make this call."""
         target = dispatcher.direct_target()
         if target is None or self._dial_options.grpcio is not None:
@@ -194,7 +194,7 @@ class DirectClient(Client):
 
     def _open(
         self, endpoint: ServerAddress, peer: tuple[int, Any], identity: Metadata, timeout: float
-    ) -> DirectConnection | None:
+    ) -> "DirectConnection | None":
         options = self._dial_options._replace(timeout=min(self._dial_options.timeout, CONNECT_SHARE * max(timeout, 0.0)))
         try:
             connection = DirectConnection(endpoint, peer, options)
@@ -232,11 +232,11 @@ class BlockingLeaderOnly(Protocol):
     """The decorator that `BlockingClient.leader_only` returns, for functions and for methods."""
 
     @overload
-    def __call__[**P, R](self, work: Callable[Concatenate[BlockingLeadership, P], R], /) -> Callable[P, R]: ...
+    def __call__[**P, R](self, work: "Callable[Concatenate[BlockingLeadership, P], R]", /) -> Callable[P, R]: ...
 
     @overload
     def __call__[Owner, **P, R](
-        self, work: Callable[Concatenate[Owner, BlockingLeadership, P], R], /
+        self, work: "Callable[Concatenate[Owner, BlockingLeadership, P], R]", /
     ) -> Callable[Concatenate[Owner, P], R]: ...
 
 
@@ -263,7 +263,7 @@ class BlockingClient(BlockingTwin[Client]):
         keepalive_after: float = 1.0,
         keepalive_timeout: float = 2.0,
         rng: Random | None = None,
-        tracer: Tracer | None = None,
+        tracer: "Tracer | None" = None,
         transport: Transport | None = None,
     ) -> None:
         client = Client(
@@ -316,13 +316,13 @@ class BlockingClient(BlockingTwin[Client]):
     def elect[R](
         self,
         name: str | bytes,
-        work: Callable[[BlockingLeadership], R],
+        work: "Callable[[BlockingLeadership], R]",
         *,
         value: Data = b"",
         ttl: float = DEFAULT_TTL_S,
         disconnect_grace: float | None = None,
         on_lost: Callable[[LostError], object] | None = None,
-        healthy: Healthy | None = None,
+        healthy: "Healthy | None" = None,
         stop_timeout: float | None = None,
     ) -> R:
         """Runs `work` while this process leads the election `name`, and returns its result; see `BlockingElection.run`."""
@@ -338,7 +338,7 @@ class BlockingClient(BlockingTwin[Client]):
         ttl: float = DEFAULT_TTL_S,
         disconnect_grace: float | None = None,
         on_lost: Callable[[LostError], object] | None = None,
-        healthy: Healthy | None = None,
+        healthy: "Healthy | None" = None,
         stop_timeout: float | None = None,
     ) -> BlockingLeaderOnly:
         """Decorates a function or method: a call waits until this process leads, then runs it; see `BlockingElection.only`."""
@@ -356,11 +356,11 @@ class BlockingClient(BlockingTwin[Client]):
         value: Data = b"",
         ttl: float = DEFAULT_TTL_S,
         disconnect_grace: float | None = None,
-        on_started_leading: Callable[[BlockingLeadership], object] | None = None,
+        on_started_leading: "Callable[[BlockingLeadership], object] | None" = None,
         on_stopped_leading: Callable[[], object] | None = None,
-        healthy: Healthy | None = None,
+        healthy: "Healthy | None" = None,
         stop_timeout: float | None = None,
-    ) -> BlockingElector:
+    ) -> "BlockingElector":
         """A candidate that campaigns in the background; see `Client.elector`.
 
         A thread cannot be cancelled, so an `on_started_leading` that runs for the whole term must return when `leadership.ended`

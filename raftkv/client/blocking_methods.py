@@ -9,7 +9,7 @@ documentation.
         watch = wrapping(Client.watch, BlockingWatch)    returns the blocking version of the result
 """
 
-from abc import ABC, abstractmethod
+from abc import ABCMeta, abstractmethod
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from functools import update_wrapper
 from inspect import signature
@@ -51,7 +51,7 @@ class BlockingTwin[Inner]:
         start_on_loop(work)
 
 
-class BlockingBlock[Inner](BlockingTwin[Inner], ABC):
+class BlockingBlock[Inner](BlockingTwin[Inner], metaclass=ABCMeta):
     """Opens at the start of a `with` block, and closes at its end."""
 
     @abstractmethod

@@ -105,7 +105,7 @@ class Client(
         keepalive_after: float = 1.0,
         keepalive_timeout: float = 2.0,
         rng: Random | None = None,
-        tracer: Tracer | None = None,
+        tracer: "Tracer | None" = None,
         transport: Transport | None = None,
         open_channel: Callable[[ServerAddress], Channel] | None = None,
     ) -> None:
@@ -153,7 +153,7 @@ class Client(
         """At most one, by its endpoint: for `job()` in an adopted launch."""
         self._spans = None if tracer is None else _spans_of(tracer)
 
-    def _client_of_job(self, place: Place | None) -> Client:
+    def _client_of_job(self, place: "Place | None") -> Client:
         member = load("raftkv.client.jobs.worker").adopted_member(place)
         if member is None or self._closed or self.endpoints == (member.endpoints,):
             return self
@@ -398,7 +398,7 @@ class Client(
         return Http2Channel(endpoint, self._dial_options)
 
 
-def _spans_of(tracer: Tracer) -> CallSpans:
+def _spans_of(tracer: "Tracer") -> "CallSpans":
     """Loads the module on use, because it needs OpenTelemetry, an optional dependency."""
     spans: CallSpans = load("raftkv.client.transport.spans").CallSpans(tracer)
     return spans

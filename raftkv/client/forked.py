@@ -31,12 +31,12 @@ class OpenConnection(Protocol):
     """A connection that a forked child must not use."""
 
     @property
-    def loop(self) -> AbstractEventLoop:
+    def loop(self) -> "AbstractEventLoop":
         """The event loop of the connection."""
         ...
 
     @property
-    def raw_socket(self) -> socket:
+    def raw_socket(self) -> "socket":
         """The socket itself, not a wrapper: the child detaches it."""
         ...
 
@@ -132,7 +132,7 @@ def generation() -> int:
     return _STATE.generation
 
 
-async def close_all(loop: AbstractEventLoop) -> None:
+async def close_all(loop: "AbstractEventLoop") -> None:
     """Closes all connections of an event loop, also those whose client was not closed."""
     for connection in [one for one in _STATE.open if one.loop is loop]:
         await connection.close()
@@ -143,7 +143,7 @@ def register(connection: OpenConnection) -> None:
     _STATE.open.add(connection)
 
 
-def register_blocking(blocking: socket) -> None:
+def register_blocking(blocking: "socket") -> None:
     """Registers the socket of a connection without an event loop. The reference is weak."""
     _STATE.blocking_sockets.add(blocking)
 

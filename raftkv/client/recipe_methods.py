@@ -65,12 +65,12 @@ class LeaderOnly(Protocol):
 
     @overload
     def __call__[**P, Result](
-        self, work: Callable[Concatenate[Leadership, P], Awaitable[Result]], /
+        self, work: "Callable[Concatenate[Leadership, P], Awaitable[Result]]", /
     ) -> Callable[P, Coroutine[Any, Any, Result]]: ...
 
     @overload
     def __call__[Owner, **P, Result](
-        self, work: Callable[Concatenate[Owner, Leadership, P], Awaitable[Result]], /
+        self, work: "Callable[Concatenate[Owner, Leadership, P], Awaitable[Result]]", /
     ) -> Callable[Concatenate[Owner, P], Coroutine[Any, Any, Result]]: ...
 
 
@@ -96,7 +96,7 @@ class RecipeMethods(ClientPart):
         delay: float = 0.0,
         disconnect_grace: float | None = None,
         stop_timeout: float | None = None,
-    ) -> Lock:
+    ) -> "Lock":
         """A lock for one holder at a time among all clients of the cluster. Clients get it in the order of their requests.
 
         Use it with `async with`, which releases it at the end, or call `acquire` and `release`.
@@ -122,7 +122,7 @@ class RecipeMethods(ClientPart):
             stop_timeout=stop_timeout,
         )
 
-    def read_write_lock(self, name: str | bytes, *, ttl: float = DEFAULT_TTL_S) -> ReadWriteLock:
+    def read_write_lock(self, name: str | bytes, *, ttl: float = DEFAULT_TTL_S) -> "ReadWriteLock":
         """A lock for many readers or one writer, in the order of their requests. Its `read()` and `write()` are used like a
         `lock`. While a lock or election uses the name, they raise NameConflictError, and the reverse.
         """
@@ -137,17 +137,17 @@ class RecipeMethods(ClientPart):
         timeout: float | None = None,
         blocking: bool = True,
         stop_timeout: float | None = None,
-    ) -> Semaphore:
+    ) -> "Semaphore":
         """As `lock`, for at most `limit` holders at a time. All clients must use the same limit."""
         return Semaphore(self._sessions, name, limit, ttl=ttl, timeout=timeout, blocking=blocking, stop_timeout=stop_timeout)
 
-    def barrier(self, name: str | bytes) -> Barrier:
+    def barrier(self, name: str | bytes) -> "Barrier":
         """A barrier that one client raises (`hold`), others wait at (`wait`), and any client removes (`release`)."""
         return Barrier(self._sessions, name)
 
     def double_barrier(
         self, name: str | bytes, count: int, *, ttl: float = DEFAULT_TTL_S, timeout: float | None = None
-    ) -> DoubleBarrier:
+    ) -> "DoubleBarrier":
         """An `async with` block that `count` clients enter together and leave together.
 
         `timeout`: maximum wait for the others in seconds, at the start and at the end; then TimeoutError. None: no limit.
@@ -161,7 +161,7 @@ class RecipeMethods(ClientPart):
         ttl: float = DEFAULT_TTL_S,
         max_attempts: int | None = MAX_ATTEMPTS,
         retry_delay: float = RETRY_DELAY_S,
-    ) -> Queue:
+    ) -> "Queue":
         """A queue of work, first in, first out, or by priority.
 
         Args:
@@ -172,15 +172,15 @@ class RecipeMethods(ClientPart):
         """
         return Queue(self._sessions, name, ttl=ttl, max_attempts=max_attempts, retry_delay=retry_delay)
 
-    def counter(self, name: str | bytes) -> Counter:
+    def counter(self, name: str | bytes) -> "Counter":
         """A number that many clients can change at the same time."""
         return Counter(self._sessions, name)
 
-    def party(self, name: str | bytes, *, ttl: float = DEFAULT_TTL_S) -> Party:
+    def party(self, name: str | bytes, *, ttl: float = DEFAULT_TTL_S) -> "Party":
         """A group whose members come and go, each with some data, such as an address."""
         return Party(self._sessions, name, ttl=ttl)
 
-    def tree_cache(self, prefix: Data) -> TreeCache:
+    def tree_cache(self, prefix: Data) -> "TreeCache":
         """A local copy of all keys under a prefix, which follows the cluster during its `async with` block."""
         return TreeCache(self._sessions, prefix)
 
@@ -191,7 +191,7 @@ class RecipeMethods(ClientPart):
         ttl: float = DEFAULT_TTL_S,
         disconnect_grace: float | None = None,
         stop_timeout: float | None = None,
-    ) -> Election:
+    ) -> "Election":
         """A leader election: become the leader with `campaign` or `run`, and follow the leader with `leader` and `observe`.
 
         Args:
@@ -207,13 +207,13 @@ class RecipeMethods(ClientPart):
     async def elect[Result](
         self,
         name: str | bytes,
-        work: Callable[[Leadership], Awaitable[Result]],
+        work: "Callable[[Leadership], Awaitable[Result]]",
         *,
         value: Data = b"",
         ttl: float = DEFAULT_TTL_S,
         disconnect_grace: float | None = None,
         on_lost: Callable[[LostError], object] | None = None,
-        healthy: Healthy | None = None,
+        healthy: "Healthy | None" = None,
         stop_timeout: float | None = None,
     ) -> Result:
         """Runs `work` while this process leads the election `name`, and returns its result; see `Election.run`."""
@@ -229,7 +229,7 @@ class RecipeMethods(ClientPart):
         ttl: float = DEFAULT_TTL_S,
         disconnect_grace: float | None = None,
         on_lost: Callable[[LostError], object] | None = None,
-        healthy: Healthy | None = None,
+        healthy: "Healthy | None" = None,
         stop_timeout: float | None = None,
     ) -> LeaderOnly:
         """Decorates a coroutine function: a call waits until this process leads, then runs the function while it does.
@@ -266,11 +266,11 @@ class RecipeMethods(ClientPart):
         value: Data = b"",
         ttl: float = DEFAULT_TTL_S,
         disconnect_grace: float | None = None,
-        on_started_leading: Callable[[Leadership], object] | None = None,
+        on_started_leading: "Callable[[Leadership], object] | None" = None,
         on_stopped_leading: Callable[[], object] | None = None,
-        healthy: Healthy | None = None,
+        healthy: "Healthy | None" = None,
         stop_timeout: float | None = None,
-    ) -> Elector:
+    ) -> "Elector":
         """A candidate that campaigns in the background from `start` to `stop`, again after each loss. See `Elector.working`.
 
         Args:
@@ -287,7 +287,7 @@ class RecipeMethods(ClientPart):
         election = self.election(name, ttl=ttl, disconnect_grace=disconnect_grace, stop_timeout=stop_timeout)
         return Elector(election, self._get_dispatcher, value, on_started_leading, on_stopped_leading, healthy=healthy)
 
-    async def verify(self, token: Token) -> bool:
+    async def verify(self, token: "Token") -> bool:
         """Whether the holder of a fencing token still holds the lock, according to the cluster."""
         return await token.verify(self._sessions.calls)
 
@@ -308,14 +308,14 @@ class RendezvousMethods(ClientPart):
         """As `LeaseMethods.lease`."""
 
     @abstractmethod
-    def _client_of_job(self, place: Place | None) -> RendezvousMethods:
+    def _client_of_job(self, place: "Place | None") -> RendezvousMethods:
         """This client, or in an adopted launch one of the temporary member."""
 
-    def rendezvous(self, job: Data) -> Rendezvous:
+    def rendezvous(self, job: Data) -> "Rendezvous":
         """A training job: read its status, close it, or take part in it. Makes no call."""
         return Rendezvous(self, self._get_dispatcher, text(job, "the name of a job"))
 
-    def job(self, place: Place | None = None) -> Worker:
+    def job(self, place: "Place | None" = None) -> "Worker":
         """The training job that this process belongs to: `place`, or the one in the environment, which raftkv sets for workers of
         torchrun.
 
@@ -324,12 +324,12 @@ class RendezvousMethods(ClientPart):
         client = self._client_of_job(place)
         return Worker(client, client._get_dispatcher, place)
 
-    async def jobs(self, *, timeout: float | None = None) -> Sequence[JobStatus]:
+    async def jobs(self, *, timeout: float | None = None) -> "Sequence[JobStatus]":
         """The status of all jobs that the user may read, by name."""
         jobs: Sequence[JobStatus] = await load("raftkv.client.jobs.calls").list_jobs(self, timeout)
         return jobs
 
-    async def steps(self, *, timeout: float | None = None) -> Sequence[JobSteps]:
+    async def steps(self, *, timeout: float | None = None) -> "Sequence[JobSteps]":
         """The progress of all jobs that send heartbeats, by name, without their workers."""
         steps: Sequence[JobSteps] = await load("raftkv.client.jobs.calls").list_steps(self, timeout)
         return steps

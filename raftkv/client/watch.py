@@ -162,7 +162,7 @@ class WatchMethods(ClientPart):
     """The part of `Client` for watches."""
 
     @abstractmethod
-    def tree_cache(self, prefix: Data) -> TreeCache:
+    def tree_cache(self, prefix: Data) -> "TreeCache":
         """As `RecipeMethods.tree_cache`."""
 
     def watch(
@@ -208,7 +208,7 @@ class WatchMethods(ClientPart):
 
     def live_config(
         self, prefix: Data, defaults: Mapping[str, object] | None = None, *, timeout: float = 2.0, keep_last_good: bool = False
-    ) -> LiveConfig:
+    ) -> "LiveConfig":
         """The keys under a prefix as settings that follow the cluster, for `async with`. It also starts while the cluster is
         unreachable.
 

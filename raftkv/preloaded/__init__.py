@@ -20,7 +20,7 @@ ADDRESS = "RAFTKV_PRELOADED"
 """The environment variable with the path of the server's socket."""
 
 
-def passed_signals() -> set[signal.Signals]:
+def passed_signals() -> "set[signal.Signals]":
     """The signals that torchrun can send to its workers, with those of a notice. The agent has checked the variable."""
     import signal  # noqa: PLC0415 (this package is imported while the working directory is still in the proxy's path)
 

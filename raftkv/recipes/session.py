@@ -70,7 +70,7 @@ class SessionHold(Protocol):
     name: str
     lost_reason: str
     _EXCLUSIVE: bool
-    _work: Work
+    _work: "Work"
 
     @property
     def _has_threads(self) -> bool: ...

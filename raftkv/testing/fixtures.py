@@ -105,6 +105,6 @@ def raftkv_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPat
 
 
 @pytest.fixture
-def raftkv_client(raftkv_cluster: raftkv.testing.Cluster) -> BlockingClient:
+def raftkv_client(raftkv_cluster: raftkv.testing.Cluster) -> "BlockingClient":
     """A BlockingClient of `raftkv_cluster`."""
     return raftkv_cluster.client()

@@ -55,7 +55,7 @@ NOT_TLS = {"WRONG_VERSION_NUMBER", "UNKNOWN_PROTOCOL", "PACKET_LENGTH_TOO_LONG",
 """OpenSSL's reasons for a response that is not TLS."""
 
 
-async def dial(endpoint: ServerAddress, options: DialOptions) -> AnyConnection:
+async def dial(endpoint: ServerAddress, options: DialOptions) -> "AnyConnection":
     """Returns a connection on which the server has sent its HTTP/2 SETTINGS. Raises ConnectionBrokenError (not sent)."""
     _connection_class()  # also loads what name resolution needs
     grpcio = None if options.grpcio is None else forked.load("raftkv.client.transport.grpcio")
@@ -91,14 +91,14 @@ def _timeout_reason(endpoint: ServerAddress, timeout_s: float) -> str:
 
 
 async def _dial_grpcio(
-    connect: Callable[..., Coroutine[Any, Any, GrpcioConnection]], endpoint: ServerAddress, options: DialOptions
-) -> GrpcioConnection:
+    connect: "Callable[..., Coroutine[Any, Any, GrpcioConnection]]", endpoint: ServerAddress, options: DialOptions
+) -> "GrpcioConnection":
     """Grpcio's own lookup ends with the attempt. So if DNS is slow, it gets the addresses that `resolve` has found."""
     addresses = () if endpoint.address else dns.last_slow_result(endpoint.host, endpoint.port)
     if not addresses:
         return await connect(endpoint, options)
 
-    def discard(slower: GrpcioConnection) -> None:
+    def discard(slower: "GrpcioConnection") -> None:
         start_task(slower.close(), f"close {endpoint}")
 
     attempts = [partial(connect, replace(endpoint, address=dns.host_of(*each)), options) for each in addresses]
@@ -116,7 +116,7 @@ async def _measure_beside_grpcio(endpoint: ServerAddress, options: DialOptions) 
     (await connect_socket(endpoint, on_far=options.on_far)).close()
 
 
-async def _dial_server(endpoint: ServerAddress, options: DialOptions, addresses: Addresses = ()) -> Connection:
+async def _dial_server(endpoint: ServerAddress, options: DialOptions, addresses: Addresses = ()) -> "Connection":
     """Raises OSError if there is no TCP connection, and ConnectionBrokenError after that."""
     raw_socket = await connect_socket(endpoint, addresses, options.on_far)
     try:
@@ -134,7 +134,7 @@ async def resolve(options: DialOptions, endpoint: ServerAddress) -> list[ServerA
     return servers_of(endpoint, await addresses_of(endpoint))
 
 
-def _connection_class() -> type[Connection]:
+def _connection_class() -> "type[Connection]":
     """Loads hpack, which would make importing the client slow."""
     connection: type[Connection] = forked.load("raftkv.client.transport.connection").Connection
     return connection
@@ -217,7 +217,7 @@ async def addresses_of(endpoint: ServerAddress) -> Addresses:
     return await dns.look_up(host, endpoint.port)
 
 
-async def _open(endpoint: ServerAddress, raw_socket: socket.socket, options: DialOptions) -> Connection:
+async def _open(endpoint: ServerAddress, raw_socket: socket.socket, options: DialOptions) -> "Connection":
     """Performs the TLS handshake, if any, and starts HTTP/2. Raises OSError, ConnectionBrokenError."""
     loop = asyncio.get_running_loop()
     connection = _connection_class()(endpoint, raw_socket, options.connection, loop)
@@ -404,7 +404,7 @@ class Http2Channel:
         for connection in list(self._alive):
             await connection.close()
 
-    async def _connect(self, *, only_here: bool) -> AnyConnection:
+    async def _connect(self, *, only_here: bool) -> "AnyConnection":
         """Returns the connection for new calls. Raises ConnectionBrokenError (not sent)."""
         if self._closed:
             raise _broken(self._endpoint, "the client is closed")
@@ -421,7 +421,7 @@ class Http2Channel:
             raise _broken(self._endpoint, error.reason) from error  # a new exception for each caller
         return dialling.result()
 
-    async def _dial(self) -> AnyConnection:
+    async def _dial(self) -> "AnyConnection":
         for replaced in [connection for connection in self._alive if connection.needs_close]:
             await replaced.close()
         connection = await dial(self._endpoint, self._options._replace(on_far=self.on_far))
@@ -430,7 +430,7 @@ class Http2Channel:
         self._connection = connection
         return connection
 
-    async def _wait_for_faster(self, dialling: asyncio.Task[AnyConnection]) -> None:
+    async def _wait_for_faster(self, dialling: "asyncio.Task[AnyConnection]") -> None:
         """Returns when the attempt has ended, or if no other endpoint is reachable. Raises ConnectionBrokenError if one is."""
         if self._search is None or self._search.done():
             self._search = start_task(self._find_faster(dialling), f"compare with {self._endpoint}")
@@ -439,7 +439,7 @@ class Http2Channel:
         if not dialling.done() and not search.cancelled() and (faster := search.result()) is not None:
             raise _broken(self._endpoint, f"no connection yet, but {faster} is reachable")
 
-    async def _find_faster(self, dialling: asyncio.Task[AnyConnection]) -> ServerAddress | None:
+    async def _find_faster(self, dialling: "asyncio.Task[AnyConnection]") -> ServerAddress | None:
         """Returns another endpoint that connects before this one; None: there is none, or this one was fast."""
         await asyncio.wait({dialling}, timeout=HEAD_START_S)
         if dialling.done():

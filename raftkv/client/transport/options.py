@@ -26,9 +26,9 @@ class GrpcioOptions:
 
     options: Mapping[str, Any] | Sequence[tuple[str, Any]] = ()
     """Channel options, such as `{"grpc.http_proxy": "http://proxy:3128"}`. They override those that the client sets."""
-    interceptors: Sequence[grpc.aio.ClientInterceptor] = ()
+    interceptors: "Sequence[grpc.aio.ClientInterceptor]" = ()
     """Interceptors of `grpc.aio`, also for a BlockingClient. Calls are unary-unary or stream-stream, and messages are bytes."""
-    credentials: grpc.ChannelCredentials | None = None
+    credentials: "grpc.ChannelCredentials | None" = None
     """For all endpoints, in place of the client's `tls`."""
 
     def __post_init__(self) -> None:
