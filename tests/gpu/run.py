@@ -1,4 +1,4 @@
-"""`python -m tests.gpu.run ARGUMENTS` runs Python on this machine's GPUs if it has two, and otherwise on simulated ones."""
+"""`python -m tests.gpu.run ARGUMENTS` runs Python on simulated GPUs with a CPU build of torch, and otherwise on two real ones."""
 # ruff: noqa: T201 (a program, and it prints)
 
 import os
@@ -23,7 +23,7 @@ def main() -> None:
         os.environ["RAFTKV_TEST_GPUS"] = "real"
         os.environ["PYTORCH_NVML_BASED_CUDA_CHECK"] = "1"  # otherwise an import that looks for GPUs breaks forked workers
     else:
-        sys.exit("This needs two GPUs, or a CPU build of torch 2.13 for the simulation: see docs/training/gpus.md")
+        sys.exit("This needs two GPUs, or a CPU build of torch 2.10 for the simulation: see docs/training/gpus.md")
     os.execv(sys.executable, [sys.executable, *sys.argv[1:]])
 
 

@@ -17,7 +17,11 @@ from tests.frameworks.programs import note
 from tests.frameworks.worlds import FORKS, Job
 from tests.harness.namespaces import needs_namespaces
 
-pytestmark = [needs_namespaces, pytest.mark.usefixtures("simulation")]
+pytestmark = [
+    needs_namespaces,
+    pytest.mark.usefixtures("simulation"),
+    pytest.mark.filterwarnings("ignore:TypedStorage"),  # the checkpoint writer of torch 2.10 uses it
+]
 
 
 def on_two_machines(source):

@@ -17,7 +17,7 @@ TORCH = Path(find_spec("torch").origin).parent
 def is_possible() -> bool:
     """A CUDA build has registered the device itself, and the interfaces of torch's C++ change with each release."""
     version = runpy.run_path(str(TORCH / "version.py"))
-    return version["__version__"].startswith("2.13.") and not version["cuda"] and not version["hip"]
+    return version["__version__"].startswith("2.10.") and not version["cuda"] and not version["hip"]
 
 
 def built_library() -> Path:
@@ -28,7 +28,7 @@ def built_library() -> Path:
         return library
     library.parent.mkdir(exist_ok=True)
     temporary = library.with_suffix(f".{os.getpid()}.tmp")
-    headers = [TORCH / "include", TORCH / "include/torch/csrc/api/include", sysconfig.get_path("include")]
+    headers = [Path(sys.prefix, "include"), sysconfig.get_path("include")]  # torch's and pybind11's, and Python's
     command = ["g++", "-std=c++20", "-shared", "-fPIC", "-s", sources[0], "-o", temporary]
     command += [f"-isystem{each}" for each in headers]
     command += [f"-L{TORCH}/lib", "-lc10", "-ltorch_cpu", "-ltorch_python"]
@@ -42,5 +42,5 @@ def environment() -> dict[str, str]:
     return {"SIMULATED_GPU_LIBRARY": str(built_library()), "PYTHONPATH": os.pathsep.join(filter(None, paths))}
 
 
-if __name__ == "__main__" and is_possible():
+if __name__ == "__main__":
     built_library()

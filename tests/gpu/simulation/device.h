@@ -65,7 +65,6 @@ struct Guard final : impl::DeviceGuardImplInterface {
     return before;
   }
   bool queryStream(const Stream& stream) const override { return !is_stalled || stream.id() != DEFAULT_STREAM; }
-  bool isStreamCapturing(const Stream&) const override { return false; }
 
   void record(void** event, const Stream& stream, DeviceIndex, EventFlag) const override {
     *event = queryStream(stream) ? &completed_event : &stalled_event;
