@@ -48,10 +48,11 @@ def refusal(job, **options):
     return world.output
 
 
-def loop(*, lr=0.1, flags="", script="first", total=4, folders=("saved",), stop=None):
+def loop(*, lr=0.1, flags="", script="first", total=4, folders=("saved",), stop=None, has_group=True):
     Path("train.py").write_text(script)
     sys.argv = ["train.py", flags]
-    torch.distributed.init_process_group("gloo")
+    if has_group:
+        torch.distributed.init_process_group("gloo")
     for folder in folders:
         torch.manual_seed(0)
         model = torch.nn.Linear(1, 1)
@@ -334,6 +335,14 @@ def test_a_loop_outside_a_job_saves_and_resumes_by_the_same_rule(endpoints, tmp_
     assert "lr 0.2" in refusal(job, workers=2, lr=0.2)
     assert job.run(2).of("step") == [2, 3]
     assert "its program has succeeded" in refusal(job, workers=2)
+
+
+@pytest.mark.parametrize("train", [loop, outside_a_job])
+def test_only_a_single_worker_needs_no_process_group(endpoints, tmp_path, train):
+    job = Job(endpoints, tmp_path, train)
+    assert "init_process_group" in job.run(2, has_group=False, fails=True).output
+    assert not files(job)
+    assert job.run(1, has_group=False).of("step") == [0, 1, 2, 3]
 
 
 def test_a_declined_adoption_continues_the_job_that_it_names(interrupted):

@@ -37,7 +37,8 @@ with BlockingClient() as client:
 """
 WITH_CHILD = f"""{WITH_STEPS}
 import subprocess, sys
-subprocess.run([sys.executable, "-c", {WITH_STEPS.replace("saves", "probes").replace("trained", "probed")!r}], check=True)
+child = {WITH_STEPS.replace("trained", "probed")!r}.replace("saves", f"probes{{os.getpid()}}")
+subprocess.run([sys.executable, "-c", child], check=True)
 if not os.path.exists("failed"):
     os.mkdir("failed")
     sys.exit(1)
@@ -336,18 +337,19 @@ def test_worker_resumes_but_a_program_that_it_starts_is_outside_the_job(unchange
     node = unchanged.start("--standalone", 0, adopt, program=program, STEPS="2")
     assert node.process.wait(500) == 0
     assert [len(node.said(each)) for each in (r"trained \d", r"probed \d", "no worker of the adopted job")] == [2, 4, 2]
+    assert not node.said("job local belongs to this launch")
 
 
 @exhaustive
 @pytest.mark.timeout(600)
 def test_all_ranks_behind_a_wrapper_are_outside_the_job(unchanged):
     Path(unchanged.folder, "python_prof.sh").symlink_to("train")
-    Path(unchanged.folder, "steps.py").write_text(WITH_STEPS)
+    Path(unchanged.folder, "steps.py").write_text(f"import torch; torch.distributed.init_process_group('gloo'){WITH_STEPS}")
     work = f"exec $([ $RANK = 0 ] && echo timeout 500) {TORCHRUN[0]} steps.py"
     node = unchanged.start("--standalone --nproc-per-node 2", 0, work=work, program="--no-python ./python_prof.sh", STEPS="2")
     assert node.process.wait(500) == 0
     assert len(node.said(r"trained \d")) == 4
-    assert not (unchanged.folder / "saves").exists()
+    assert len(node.said("no worker of the adopted job")) == 1, "only rank 0 logs"
 
 
 @exhaustive
@@ -431,14 +433,13 @@ def test_program_launches_twice(unchanged, variables):
 def test_next_launch_resumes_only_on_request(unchanged):
     Path(unchanged.folder, "steps.py").write_text(WITH_STEPS)
 
-    def launch(adopt, steps, **variables):
-        node = unchanged.start("--standalone", 0, adopt, program="steps.py", STEPS=str(steps), **variables)
-        assert node.wait() == 0
-        assert bool(node.said("only with RAFTKV_RESUME_FROM=.*job=NAME")) == (adopt == "1")
-        return node.job(), len(node.said(r"trained \d"))
+    def launch(steps, **variables):
+        node = unchanged.start("--standalone", 0, program="steps.py", STEPS=str(steps), **variables)
+        code = node.process.wait(200)
+        assert bool(node.said("only with RAFTKV_RESUME_FROM=.*job=NAME")) == (not variables)
+        return code, len(node.said(r"trained \d"))
 
-    first, _ = launch("1", 2)
-    assert launch("1", 3)[1] == 3
-    assert launch("1", 3, RAFTKV_RESUME_FROM=first)[1] == 1
-    assert [launch("job=llama", steps) for steps in (2, 3)] == [("llama", 2), ("llama", 1)]
+    assert launch(2) == (0, 2)
+    assert launch(3) == (1, 0)
+    assert launch(3, RAFTKV_RESUME_FROM="latest") == (0, 1)
     unchanged.check_clean()

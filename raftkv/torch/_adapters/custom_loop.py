@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
+import torch.distributed as dist
 import torch.distributed.checkpoint as dcp
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
@@ -81,6 +82,11 @@ class CustomLoop:
 
     def steps(self, total: int, every: int, name: str | None, resume_from: str | None) -> Generator[int]:
         """Yields the steps after the latest checkpoint, and saves between them."""
+        if world_size() > 1 and not dist.is_initialized():
+            raise ConfigError(
+                f"WORLD_SIZE is {world_size()}, and workers without a process group would overwrite each other's checkpoints:"
+                " call torch.distributed.init_process_group before checkpoint.steps"
+            )
         if not in_job():
             begin_outside()
         end_survivors()
