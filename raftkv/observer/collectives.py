@@ -2,7 +2,7 @@
 
     source                            is read                            because
     a group's sequence number         in each reading                    it is a plain integer. gloo's also counts send and recv
-    gloo's flight recorder            on request, if all groups are gloo it has only collectives, and shows whether the last is open
+    gloo's flight recorder            on request, if all groups are gloo it counts only collectives, and shows whether the last is open
     NCCL's flight recorder            never                              it queries CUDA events, which can block in a hang
 
 All of these are private to torch. Nothing is read before the first group exists, because that would fix the size of the recorder.
@@ -114,24 +114,24 @@ class Collectives:
         return groups
 
     def _add_records(self, reading: "dict[str, Any]", groups: "dict[str, dict[str, Any]]") -> None:
-        """The recorder outlives the groups. It exists from torch 2.8 on, and is off by default before 2.10."""
+        """The recorder outlives the groups. In torch 2.10 it is off by default."""
         dump = getattr(sys.modules["torch"]._C._distributed_c10d, "_dump_fr_trace", None)
         entries = [] if dump is None else sys.modules["pickle"].loads(dump(True, False, False)).get("entries")
         if not entries:
             return
-        last = {each["process_group"][0]: each for each in entries}
+        last = {each["process_group"][0]: each for each in entries if not each["is_p2p"]}
         if not groups:
             for name in self._sizes or list(last)[:MAX_GROUPS]:
                 if name in last:
-                    groups[name] = {"name": str(name), "size": self._sizes.get(name, 0), "sequence": last[name]["op_id"]}
+                    groups[name] = {"name": str(name), "size": self._sizes.get(name, 0), "sequence": _sequence(last[name])}
         may_send = False
         for name, group in groups.items():
             entry = last.get(name)
-            if entry is not None and entry["op_id"] <= group["sequence"]:  # otherwise it is of an earlier group of this name
+            if entry is not None and _sequence(entry) <= group["sequence"]:  # otherwise it is of an earlier group of this name
                 group["collectives"], group["operation"] = entry["collective_seq_id"], _operation(entry)
                 group["repeats"] = _repeats(entry, entries)
                 reading["blocked"] |= not entry["retired"]
-                may_send |= group["sequence"] > entry["op_id"]
+                may_send |= group["sequence"] > _sequence(entry)
             elif not group["sequence"] or entries[0]["record_id"] == 0:
                 group["collectives"] = 0
                 may_send |= group["sequence"] > 0
@@ -184,10 +184,15 @@ def _names_messages(code: "CodeType", *, nested: bool) -> bool:
     return nested and any(_names_messages(each, nested=True) for each in code.co_consts if isinstance(each, type(code)))
 
 
+def _sequence(entry: "dict[str, Any]") -> int:
+    """The group's number after that call. torch 2.13 records only collectives, and counts `op_id` from 1; 2.16 all calls, and from 0."""
+    return int(max(entry["op_id"], entry["collective_seq_id"] + entry["p2p_seq_id"]))
+
+
 def _repeats(last: "dict[str, Any]", entries: "list[dict[str, Any]]") -> int:
     first = last
     for entry in reversed(entries):
-        if entry["process_group"] == last["process_group"]:
+        if entry["process_group"] == last["process_group"] and not entry["is_p2p"]:
             if entry["profiling_name"] != last["profiling_name"] or entry["op_id"] > first["op_id"]:
                 break
             first = entry

@@ -29,7 +29,7 @@ from tests.torch.launches import AT_IMPORT
 pytestmark = pytest.mark.usefixtures("preloaded_launchers")
 
 HERE = Path(__file__).parent
-HAS_RECORDER = torch.__version__ >= "2.10"
+HAS_RECORDER = torch.__version__ >= "2.11"
 WITHOUT_RECORDER = {"TORCH_FR_BUFFER_SIZE": "0"}
 B = r"127\.0\.0\.2"
 IN_LOAD = r"which is at hanging\.py:\d+ in load"
