@@ -60,7 +60,7 @@ def _start_session_cluster(config: pytest.Config) -> None:
     config.stash[_SESSION_CLUSTER] = cluster
 
 
-def _export(cluster: raftkv.testing.Cluster, patch: pytest.MonkeyPatch) -> None:
+def _export(cluster: "raftkv.testing.Cluster", patch: pytest.MonkeyPatch) -> None:
     for name in ("USER", "PASSWORD", "CACERT", "CERT", "KEY"):  # those of another cluster
         patch.delenv(f"RAFTKV_{name}", raising=False)
     for name, value in cluster.environment().items():
@@ -80,7 +80,7 @@ def _raftkv_guard(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 @pytest.fixture
-def raftkv_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[raftkv.testing.Cluster]:
+def raftkv_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> "Iterator[raftkv.testing.Cluster]":
     """A new raftkv cluster, also named by RAFTKV_ENDPOINTS. `@pytest.mark.raftkv(nodes=3)` sets its size.
 
     With the setting `raftkv_session_cluster`, a test without that marker gets the cluster of the session. A client of
@@ -105,6 +105,6 @@ def raftkv_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPat
 
 
 @pytest.fixture
-def raftkv_client(raftkv_cluster: raftkv.testing.Cluster) -> "BlockingClient":
+def raftkv_client(raftkv_cluster: "raftkv.testing.Cluster") -> "BlockingClient":
     """A BlockingClient of `raftkv_cluster`."""
     return raftkv_cluster.client()

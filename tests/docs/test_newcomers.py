@@ -65,6 +65,6 @@ def test_install_lines_name_a_project_of_the_clone_and_its_extras():
 
 
 def test_the_tests_of_torch_get_no_package_that_its_extra_lacks():
-    (others,) = re.findall(r"--no-compile torch==\S+(.*)", MAKEFILES)
+    (others,) = re.findall(r",torch==\S+(.*)\)", MAKEFILES)
     extra = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]["torch"]
     assert set(others.split()) <= {re.split("[<>=]", each)[0] for each in extra}

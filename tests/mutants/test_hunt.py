@@ -196,7 +196,7 @@ def test_a_mistake_in_a_file_of_bugs_is_named(text, reason):
 
 
 def test_a_bug_is_planted_into_child_processes():
-    edit = Edit("raftkv.server.threshold", "", "Threshold: TypeAlias", "PLANTED = True\nThreshold: TypeAlias")
+    edit = Edit("raftkv.server.threshold", "", "type Threshold", "PLANTED = True\ntype Threshold")
     with patch.dict(os.environ):
         pass_to_children([edit])
         subprocess.run([sys.executable, "-c", "from raftkv.server.threshold import PLANTED"], check=True)

@@ -2,7 +2,6 @@
 
 import http.client
 import json
-import ssl
 from urllib.request import Request, urlopen
 
 import pytest
@@ -10,7 +9,7 @@ import pytest
 from raftkv.client import BlockingClient
 from raftkv.embed.member import free_ports
 from tests.cli.commands import raftkv, restart
-from tests.harness.certificates import Authority
+from tests.harness.certificates import Authority, trusting
 from tests.harness.raftkv import RaftkvCluster
 from tests.tls.secure import SecureCluster
 
@@ -57,7 +56,7 @@ def test_a_listener_beyond_loopback_is_bound_only_by_a_whitelist(raftkv_node):
 
 def test_a_listener_with_tls_accepts_any_name_that_its_certificate_has(tmp_path):
     with SecureCluster(tmp_path, Authority(tmp_path / "pki"), options={"host-whitelist": "service"}) as cluster:
-        context = ssl.create_default_context(cafile=cluster.authority.cert)
+        context = trusting(cluster.authority.cert)
         context.load_cert_chain(cluster.client.cert, cluster.client.key)
         with urlopen(Request(f"{cluster.nodes[0].client_url}/version", headers={"Host": "other"}), context=context) as response:
             assert response.status == 200

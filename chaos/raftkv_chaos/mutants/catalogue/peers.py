@@ -113,7 +113,7 @@ MUTANTS = (
         "an invalid response of the leader leaves clients without one (found in raftkv)",
         "raftkv.server.replica.leader_request_batcher",
         "LeaderRequestBatcher._results",
-        "except (RequestError, DecodeError):",
+        "except RequestError, DecodeError:",
         "except RequestError:",
         ("tests:tests/server/replica/test_leader_request_batcher.py",),
     ),
