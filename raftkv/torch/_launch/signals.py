@@ -3,12 +3,18 @@
 import os
 import signal
 import threading
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
 from types import FrameType
+from typing import Any
 
+from torch.distributed.elastic.multiprocessing import api as processes
 from torch.distributed.elastic.multiprocessing.api import _terminate_process_handler
 
 from raftkv.client.jobs.signals import NOTICE_SIGNALS, parse_signals
+from raftkv.preloaded import BROADCAST_S, is_pending, parent_in, process_status
 from raftkv.torch._launch.rdzv_conf import label
 
 SIGNALS_TO_HANDLE = "TORCHELASTIC_SIGNALS_TO_HANDLE"
@@ -55,6 +61,45 @@ class NoticeSignals:
             signal.signal(number, handler)
         if received in earlier:
             earlier[received](received, None)
+
+
+@contextmanager
+def signals_deferred() -> Iterator[None]:
+    """Delays torch's SignalException until the end of the block. During a start it would leave workers that no agent knows.
+
+    torch installs its handler again at each start, so its name is replaced, too. A signal mask would be inherited by the workers.
+    """
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    agent = os.getpid()
+    received: list[int] = []
+
+    def defer(number: int, frame: FrameType | None) -> None:
+        if os.getpid() != agent:  # a forked worker
+            _terminate_process_handler(number, frame)
+        received.append(number)
+
+    def replace(old: Any, new: Any) -> None:
+        processes._terminate_process_handler = new  # noqa: SLF001 (torch has no hook)
+        for number in signal.valid_signals():
+            if signal.getsignal(number) is old:
+                signal.signal(number, new)
+
+    replace(_terminate_process_handler, defer)
+    try:
+        yield
+    finally:
+        replace(defer, _terminate_process_handler)
+        if received:
+            _terminate_process_handler(received[0], None)
+
+
+def has_reached_all(received: signal.Signals) -> bool:
+    """Whether a scheduler has sent it to every process. The agent's helper processes block signals, so it is pending in them."""
+    time.sleep(BROADCAST_S)
+    statuses = (process_status(each.name) for each in Path("/proc").glob("[0-9]*"))
+    return any(parent_in(each) == os.getpid() and is_pending(received, each) for each in statuses)
 
 
 def _ignore(_number: int, _frame: FrameType | None) -> None:

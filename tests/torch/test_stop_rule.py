@@ -1,18 +1,16 @@
-"""How an adopted launch stops workers that are writing a file."""
+"""When workers get a signal after an event on another node. Shell scripts stand for workers that raftkv cannot read."""
 
 import os
 import signal
-import subprocess
 from types import SimpleNamespace
 
 import pytest
 
-from raftkv._stops.open_files import OpenFiles
 from raftkv.pb import rendezvous as pb
-from raftkv.torch._adopt.write_limit import has_newcomer
+from raftkv.torch._launch.stop_events import LATER, NO_LIMIT, SOON, StopEvents
 from tests.embed.leftovers import until
 from tests.torch.adoption import C10D, STATIC, outcome
-from tests.torch.agents import TORCHRUN
+from tests.torch.agents import descendants
 
 exhaustive = pytest.mark.exhaustive
 LONG_SAVE = "(exec 3>last.pt; note saving; until [ -e end ]; do head -c 70000 /dev/zero >&3; sleep 0.2; done); note saved"
@@ -47,41 +45,151 @@ if dist.get_rank():
     time.sleep(999)
 dist.barrier()
 """
+WAITS = """
+import os, sys, time, torch, torch.distributed as dist
+if os.environ["TORCHELASTIC_RESTART_COUNT"] != "0":
+    sys.exit()
+log = open(f"rank{os.environ['RANK']}.log", "w")
+if sys.argv[1] == "init" and os.environ["RANK"] == "1":
+    print("ready")
+    time.sleep(999)
+dist.init_process_group("gloo")
+model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(1, 1))
+print("ready")
+if dist.get_rank():
+    time.sleep(999)
+model(torch.ones(1)).backward() if sys.argv[1] == "backward" else dist.irecv(torch.ones(1), 1).wait()
+"""
+SENDS_ITS_SHARD = """
+import os, time, torch, torch.distributed as dist
+dist.init_process_group("gloo")
+dist.barrier()
+print("ready")
+if dist.get_rank() == 0:
+    while not os.path.exists("end"):
+        time.sleep(0.1)
+    dist.recv(torch.ones(1), 1)
+    print("has saved")
+dist.send(torch.ones(1), 0) if dist.get_rank() == 1 else time.sleep(999 * dist.get_rank())
+"""
+COUNTS_SIGNALS = """
+import signal, time
+received = []
+signal.signal(signal.SIGUSR1, lambda *_: received.append(1))
+print("ready")
+while not received:
+    time.sleep(0.01)
+time.sleep(2)
+print("signals:", len(received))
+"""
+WORLD = SimpleNamespace(number=2, token=7, world_size=3, restarts=1)
 
 
 @pytest.mark.parametrize(
-    ("kind", "status", "expected"),
+    ("restarts", "kind", "status", "expected"),
     [
-        ("WORKER_FAILED", {"round": 3, "ready": 1, "awaited": 2}, False),
-        ("DIED", {"round": 3, "ready": 1, "awaited": 1}, False),
-        ("DIED", {"round": 3, "ready": 2, "awaited": 1}, True),
-        ("DIED", {"round": 2, "token": 7, "waiting": 1}, True),
-        ("DIED", {"round": 3, "token": 8, "waiting": 1}, False),
-        ("GROWTH", {"round": 4, "ready": 2, "awaited": 1}, False),
+        (2, "WORKER_FAILED", {}, SOON),
+        (1, "WORKER_FAILED", {}, NO_LIMIT),
+        (1, "WORKER_FAILED", {"ready": 1, "awaited": 2}, LATER),
+        (0, "WORKER_FAILED", {"ready": 1, "awaited": 2}, NO_LIMIT),
+        (None, "WORKER_FAILED", {"ready": 1, "awaited": 2}, NO_LIMIT),
+        (2, "WORKER_FAILED", {"phase": pb.CLOSED, "outcome": pb.FAILED}, NO_LIMIT),
+        (2, "DIED", {"ready": 1, "awaited": 1}, NO_LIMIT),
+        (0, "DIED", {"ready": 2, "awaited": 1}, LATER),
+        (0, "DIED", {"token": 7, "waiting": 1}, SOON),
+        (2, "DIED", {"token": 8, "world_size": 1}, NO_LIMIT),
+        (2, "DIED", {"token": 8, "world_size": 2}, LATER),
+        (0, "GROWTH", {}, SOON),
+        (None, "HANG", {}, SOON),
+        (2, "CLOSED", {"phase": pb.CLOSED, "outcome": pb.FAILED}, (0, 0)),
+        (2, "NODE_FAILED", {"phase": pb.CLOSED, "outcome": pb.FAILED, "exit_code": 78}, (0, 0)),
     ],
 )
-def test_newcomer_after_the_second_round_of_three_nodes(kind, status, expected):
-    world = SimpleNamespace(number=2, token=7, world_size=3)
-    assert has_newcomer(pb.JobStatus(rules=9, end={"kind": kind}, **status), world) == expected
+def test_working_workers_have_a_limit_only_where_torch_or_the_user_sets_one(restarts, kind, status, expected):
+    events = StopEvents(restarts=restarts, has_standstill_timeout=False)
+    assert events.limit(pb.JobStatus(rules=9, end={"kind": kind}, **status), WORLD) == expected
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("place", ["backward", "irecv", "init"])
+def test_worker_that_waits_for_a_frozen_machine_is_stopped(unchanged, place):
+    (unchanged.folder / "waits.py").write_text(WAITS)
+    master, frozen = unchanged.both(STATIC, "restarts=1,ttl=5", program=f"waits.py {place}")
+    frozen.until_said("ready")
+    for pid in (frozen.pid, *descendants(frozen.pid)):
+        os.kill(pid, signal.SIGSTOP)
+    master.until_said("round 1 has ended")
+    assert outcome([master, unchanged.start(STATIC, 1, "restarts=1,ttl=5", program=f"waits.py {place}")]) == "exit 0; exit 0"
+
+
+@exhaustive
+def test_worker_that_waits_for_a_living_rank_is_not_stopped(unchanged):
+    (unchanged.folder / "sends.py").write_text(SENDS_ITS_SHARD)
+    nodes = saver, sender, lost = [
+        unchanged.start(f"{STATIC} --nnodes 3", rank, "restarts=1", program="sends.py") for rank in range(3)
+    ]
+    for each in nodes:
+        each.until_said("ready")
+    lost.kill()
+    sender.until_said("waiting for a save on another node")
+    assert not sender.ended_within(3)
+    unchanged.touch("end")
+    saver.until_said("has saved")
+
+
+@exhaustive
+@pytest.mark.parametrize("backend", ["adopted", "raftkv"])
+@pytest.mark.parametrize("limit", ["", ",write_timeout=7"])
+def test_worker_that_cannot_be_read_is_left_alone_until_write_timeout(unchanged, endpoints, backend, limit):
+    form, adopt = STATIC, f"shutdown_timeout=1{limit}"
+    if backend == "raftkv":
+        form, adopt = (
+            f"--nnodes 2 --rdzv-backend raftkv --rdzv-endpoint {endpoints} --rdzv-id job{{port}} --rdzv-conf {adopt}",
+            "",
+        )
+    saver = unchanged.start(form, 0, adopt, "await end; note saved")
+    failing = unchanged.start(form, 1, adopt, "exit 3")
+    saver.until_said("cannot read whether local rank 0 is saving.*write_timeout")
+    assert saver.ended_within(15) == bool(limit)
+    unchanged.touch("end")
+    assert (saver.wait(), failing.wait(), "saved" in saver.ran()) == (1, 1, not limit)
+
+
+@exhaustive
+@pytest.mark.parametrize(
+    ("adopt", "count", "program"),
+    [("", 1, ""), ("1", 1, ""), ("1", 2, ""), ("preload=ftplib", 1, "-m raftkv.preloaded")],
+    ids=["torch", "one_node", "two_nodes", "preloaded"],
+)
+def test_signal_to_all_processes_reaches_a_worker_once(unchanged, adopt, count, program):
+    (unchanged.folder / "counts.py").write_text(COUNTS_SIGNALS)
+    nodes = [
+        unchanged.start(f"{STATIC} --nnodes {count}", rank, adopt, program=f"{program} counts.py") for rank in range(count)
+    ]
+    for each in nodes:
+        each.until_said("ready")
+    for pid in [pid for each in nodes for pid in (*descendants(each.pid), each.pid)]:
+        os.kill(pid, signal.SIGUSR1)
+    until(lambda: all(each.said("signals") for each in nodes), timeout_s=20)
+    assert [each.said(r"signals: (\d+)") for each in nodes] == [["1"]] * count
+
+
+@exhaustive
+@pytest.mark.parametrize(("adopt", "program"), [("1", ""), ("preload=ftplib", "-m raftkv.preloaded")])
+def test_signal_to_the_agent_alone_reaches_a_worker_once(unchanged, adopt, program):
+    (unchanged.folder / "counts.py").write_text(COUNTS_SIGNALS)
+    node = unchanged.start("--standalone", 0, adopt, program=f"{program} counts.py")
+    node.until_said("ready")
+    node.send_signal(signal.SIGUSR1)
+    assert node.until_said(r"signals: (\d+)") == "1"
 
 
 @exhaustive
 def test_requested_timeout_restarts_a_hung_worker_that_keeps_writing(unchanged):
     (unchanged.folder / "hangs.py").write_text(HANGS_AND_WRITES)
     both = unchanged.both(STATIC, "restarts=1,standstill_timeout=4", program="hangs.py")
-    both[1].until_said("finished writing")
+    both[1].until_said("get no signal")
     assert outcome(both) == "exit 0; exit 0"
-
-
-@exhaustive
-def test_pause_between_two_files_does_not_end_a_save_when_another_agent_is_killed(unchanged):
-    saver, lost = unchanged.running(STATIC, work=f"[ $RANK = 0 ] || await never; await begin; {LONG_SAVE}")
-    lost.kill()
-    assert not saver.ended_within(7)
-    unchanged.touch("begin")
-    saver.until_said("finished writing")
-    unchanged.touch("end")
-    assert outcome([saver]) == "0/2 saving saved exit 1"
 
 
 @exhaustive
@@ -89,7 +197,7 @@ def test_silent_member_does_not_end_a_save_of_several_files(unchanged):
     save = "until [ -e end ]; do i=$((i+1)); sleep 0.7 3>part$i.pt; sleep 1; done; note saved"
     both = unchanged.running(STATIC, "restarts=1,disconnect_grace=1m", SAVES_OR_FAILS.replace(LONG_SAVE, save))
     unchanged.touch("fail")
-    both[0].until_said("finished writing")
+    both[0].until_said("get no signal")
     (member,) = unchanged.members()
     os.kill(member, signal.SIGSTOP)
     assert not both[0].ended_within(35)
@@ -117,29 +225,6 @@ def test_failure_that_follows_a_killed_agent_does_not_limit_a_save(unchanged):
 
 
 @exhaustive
-@pytest.mark.timeout(300)
-def test_end_of_the_master_limits_a_save_although_a_third_agent_has_closed_the_job(unchanged):
-    master, saver, _ = receiving(unchanged, "", "1 2 0")
-    master.process.terminate()
-    assert saver.wait() == 1
-
-
-@exhaustive
-def test_restart_of_a_node_with_several_workers_limits_a_save(unchanged):
-    form, work = f"{C10D} --nnodes 2:3 --nproc-per-node 2 --max-restarts 1", "[ -e fail ] && exit; "
-    work += f"case $RANK in 0) {LONG_SAVE};; 2) await fail; exit 1;; *) await never;; esac"
-    nodes = [unchanged.start(form, rank, work=work) for rank in range(3)]
-    for each in nodes:
-        each.until_ran(2)
-    saver, failing, lost = sorted(nodes, key=lambda each: sorted(each.ran()))
-    saver.until_ran(3)
-    lost.process.terminate()
-    saver.until_said("finished writing")
-    unchanged.touch("fail")
-    assert [saver.wait(), failing.wait()] == [0, 0]
-
-
-@exhaustive
 def test_write_timeout_limits_the_wait(unchanged):
     both = unchanged.running(STATIC, "restarts=1,write_timeout=0", SAVES_OR_FAILS)
     both[0].until_ran(2)
@@ -148,34 +233,31 @@ def test_write_timeout_limits_the_wait(unchanged):
 
 
 @exhaustive
+@pytest.mark.timeout(300)
 def test_failure_of_a_sibling_limits_the_wait(unchanged):
     writer, lost = unchanged.running(f"{STATIC} --nproc-per-node 2", work=SAVES_OR_FAILS.removeprefix("once || exit 0;"))
     writer.until_ran(3)
     lost.process.kill()
-    writer.until_said("finished writing")
+    writer.until_said("get no signal")
     unchanged.touch("fail")
-    assert writer.wait() == 1
+    assert writer.process.wait(120) == 1
 
 
 @exhaustive
 @pytest.mark.parametrize("event", ["third_agent", "third_worker", "master"])
-def test_end_of_the_master_limits_a_save_only_if_it_came_first(unchanged, event):
+def test_master_that_has_finished_stays_for_a_save_which_its_end_would_limit(unchanged, event):
     form, works = C10D.replace("nnodes 2", "nnodes 3"), ("await finish", LONG_SAVE, "await fail; exit 1")
     master, saver, third = (unchanged.start(form, rank, work=work) for rank, work in enumerate(works))
     saver.until_ran(2)
     master.until_ran()
     third.until_ran()
-    if event == "third_worker":
-        unchanged.touch("fail")
+    unchanged.touch("fail") if event == "third_worker" else (master if event == "master" else third).process.terminate()
+    if event != "master":
         third.wait()
         unchanged.touch("finish")
-    else:
-        (master if event == "master" else third).process.terminate()
-    assert master.wait() == 1
-    if event != "master":
-        assert not saver.ended_within(50)
+        assert not master.ended_within(45), "as at torch's exit barrier"
         unchanged.touch("end")
-    assert (saver.wait(), "saved" in saver.ran()) == (1, event != "master")
+    assert (master.wait(), saver.wait(), "saved" in saver.ran()) == (1, 1, event != "master")
 
 
 @exhaustive
@@ -183,7 +265,7 @@ def test_end_of_the_master_limits_a_save_only_if_it_came_first(unchanged, event)
 def test_elastic_world_starts_no_worker_beside_a_handler_of_sigterm(unchanged, output):
     save = f"exec 3>{output}; trap 'note saving; await end; exit' TERM; note ready; await never"
     work = f"once || {{ await end; exit; }}; if [ $RANK = 0 ]; then {save}; else await fail; exit 1; fi"
-    both = unchanged.running(C10D.replace("nnodes 2", "nnodes 1:2"), "restarts=1,last_call_timeout=15s,write_timeout=5s", work)
+    both = unchanged.running(C10D.replace("nnodes 2", "nnodes 1:2"), "restarts=1,last_call_timeout=15s,write_timeout=1s", work)
     saver, other = sorted(both, key=lambda each: each.ran())
     saver.until_ran(2)
     unchanged.touch("fail")
@@ -237,14 +319,15 @@ def test_save_that_torch_would_let_finish_outlasts_the_join_timeout(unchanged, f
 
 
 @exhaustive
+@pytest.mark.timeout(300)
 def test_worker_that_keeps_writing_does_not_lock_out_a_replacement_under_c10d(unchanged):
     work, adopt = f"once || exit 0; if [ $RANK = 0 ]; then {LONG_SAVE}; else await never; fi", "restarts=1,join_timeout=40s"
     writer, lost = unchanged.running(C10D, adopt, work)
     writer.until_ran(2)
-    lost.process.kill()
-    writer.until_said("finished writing")
+    lost.kill()
+    writer.until_said("get no signal")
     replacement = unchanged.start(C10D, 1, adopt)
-    replacement.until_said("adopted this")
+    replacement.process.wait(150)
     assert outcome([writer, replacement]) == "0/2 saving 0/2 exit 0; 1/2 exit 0"
 
 
@@ -253,46 +336,6 @@ def test_sigterm_ends_the_wait_for_a_file(unchanged):
     writer, lost = unchanged.running(STATIC, work=f"if [ $RANK = 0 ]; then {LONG_SAVE}; else await never; fi")
     writer.until_ran(2)
     lost.process.kill()
-    writer.until_said("finished writing")
+    writer.until_said("get no signal")
     writer.process.terminate()
     assert outcome([writer]) == "0/2 saving exit 1"
-
-
-@exhaustive
-def test_write_counts_as_hung_after_ten_minutes_without_progress(tmp_path):
-    os.mkfifo(fifo := tmp_path / "slow.pt")
-    program = "import os, sys; os.write(os.open(sys.argv[1], os.O_RDWR), bytes(8 << 20))"
-
-    def counts_after(seconds):
-        files = OpenFiles(idle_s=30)
-        return files.active([writer.pid], 0) and files.active([writer.pid], seconds)
-
-    with subprocess.Popen([TORCHRUN[0], "-c", program, fifo]) as writer:
-        try:
-            until(lambda: counts_after(599), timeout_s=20)
-            assert not counts_after(601)
-        finally:
-            writer.kill()
-
-
-@exhaustive
-@pytest.mark.parametrize(("adopt", "wait_s"), [("shutdown_timeout=5s", 20), ("restarts=1", 10)])
-def test_worker_gets_no_signal_while_it_writes_a_file(unchanged, adopt, wait_s):
-    work = f"once || exit 0; if [ $RANK = 0 ]; then {LONG_SAVE}; await never; else await fail; exit 1; fi"
-    both = saver, other = unchanged.running(STATIC, adopt, work)
-    saver.until_ran(2)
-    unchanged.touch("fail") if "restarts" in adopt else other.process.terminate()
-    saver.until_said("finished writing .*last.pt")
-    assert not saver.ended_within(wait_s)
-    unchanged.touch("end")
-    rest = "0/2 exit 0; 1/2 1/2 exit 0" if "restarts" in adopt else "exit 1; 1/2 exit 1"
-    assert outcome(both) == f"0/2 saving saved {rest}"
-
-
-@exhaustive
-@pytest.mark.parametrize("mode", [">notes", ">>notes", ">notes.log"])
-def test_open_log_does_not_keep_the_workers_of_a_failed_job(unchanged, mode):
-    both = unchanged.running(STATIC, "shutdown_timeout=5s", f"exec 3{mode}; while sleep 0.1; do echo step >&3; done")
-    both[1].process.terminate()
-    assert outcome(both) == "0/2 exit 1; 1/2 exit 1"
-    assert bool(both[0].said("finished writing")) == (mode == ">notes")
