@@ -33,7 +33,7 @@ def wait_for_exit(running: Running, timeout_s: float, poll_s: float = EXIT_POLL_
 
 
 class OpenFiles:
-    """Output streams, logs and files in append mode do not count."""
+    """Output streams, logs and files in append mode count only in `output`."""
 
     def __init__(self) -> None:
         self._progress: dict[str, tuple[int, float]] = {}
@@ -41,11 +41,14 @@ class OpenFiles:
         self._active_at: dict[str, float] = {}
         self._open: Collection[str] = ()
         self._polled_at = 0.0
+        self.output = 0
+        """All that the processes have written, also to logs, pipes and sockets, in units of PROGRESS_BYTES."""
 
     def poll(self, workers: Iterable[int], now: float) -> None:
         """Reads the files of these processes and of their descendants."""
         inherited = dict(_written_by(Path("/proc/self")))
         processes = list(_with_descendants(workers))
+        self.output = sum(int(_numbers(each / "io").get("wchar", "0")) for each in processes) // PROGRESS_BYTES
         files = {each for process in processes for each in _written_by(process) if each[0] not in inherited}
         positions = dict(sorted(files))  # the highest of each file
         busy = {name for process in processes for name in _in_system_calls(process)} if files else set()

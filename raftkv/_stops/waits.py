@@ -21,7 +21,7 @@ class Waits:
     def __init__(self, observers: Observers | None) -> None:
         self._observers = observers
         self._files = OpenFiles()
-        self._places: dict[int, str] = {}
+        self._seen: object = None
         self._still_polls = self._polls = 0
         self._obstacle = ""
         self._explained: set[str] = set()
@@ -34,8 +34,9 @@ class Waits:
         """Call it every POLL_S, after `poll_files`. Returns whether they only wait."""
         places = {} if self._observers is None else self._observers.waits(running, POLL_S)
         waiting = all(map(places.get, running))
-        self._still_polls = self._still_polls + 1 if waiting and places == self._places else 0
-        self._places, self._polls = places, self._polls + 1
+        seen = places, self._files.output  # a loop of writes is always seen in the same line
+        self._still_polls = self._still_polls + 1 if waiting and seen == self._seen else 0
+        self._seen, self._polls = seen, self._polls + 1
         if file := self.written(OPEN_FILE_S):
             self._obstacle = f"a worker is writing {printable(file)}"
         elif unread := sorted(running.keys() - places.keys()):

@@ -31,7 +31,9 @@ def wait_of(main: int, calls_of: "Callable[[int], Calls]", collectives: "Any") -
     for ident, thread in list(sys.modules["threading"]._active.items()):
         if ident == main or not thread.daemon:
             reading = collectives.read(calls_of(ident), recorder=False)
-            kernel = _state_in_kernel(getpid() if ident == main else thread.native_id)  # Python 3.11 keeps that id after a fork
+            kernel = _state_in_kernel(
+                getpid() if ident == main else thread.native_id
+            )  # older Pythons keep that id after a fork
             if not _waits(reading, kernel) and (ident == main or kernel != "locked"):
                 return ""
             places.append((reading["stack"], [each["sequence"] for each in reading.get("groups", ())]))

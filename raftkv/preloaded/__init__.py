@@ -19,9 +19,6 @@ if TYPE_CHECKING:
 ADDRESS = "RAFTKV_PRELOADED"
 """The environment variable with the path of the server's socket."""
 
-BROADCAST_S = 0.25
-"""The time in which a scheduler signals all processes of a node."""
-
 
 def passed_signals() -> "set[signal.Signals]":
     """The signals that torchrun can send to its workers, with those of a notice. The agent has checked the variable."""
@@ -30,26 +27,3 @@ def passed_signals() -> "set[signal.Signals]":
     chosen = os.environ.get("RAFTKV_NOTICE_SIGNALS", "").split(",")
     usual = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2}
     return usual | {each for each in signal.Signals if each.name in chosen}
-
-
-def process_status(pid: object) -> str:
-    """Its file in /proc; empty if it has ended."""
-    try:
-        with open(f"/proc/{pid}/status", errors="replace") as file:  # noqa: PTH123 (a proxy does not import pathlib)
-            return file.read()
-    except OSError:
-        return ""
-
-
-def parent_in(status: str) -> int:
-    """0 for an empty status."""
-    return int(_field(status, "PPid"))
-
-
-def is_pending(number: int, status: str) -> bool:
-    """Whether a process that blocks this signal has received it."""
-    return bool(int(_field(status, "ShdPnd"), 16) >> number - 1 & 1)
-
-
-def _field(status: str, name: str) -> str:
-    return status.partition(f"\n{name}:")[2].partition("\n")[0] or "0"

@@ -18,9 +18,8 @@ import resource
 import signal
 import socket
 import struct
-import time
 
-from raftkv.preloaded import ADDRESS, BROADCAST_S, is_pending, parent_in, passed_signals, process_status
+from raftkv.preloaded import ADDRESS, passed_signals
 
 FORWARDED = passed_signals()
 
@@ -61,14 +60,8 @@ def _watch(server: socket.socket, worker: int) -> int:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(worker, number)
 
-    def forward_once(number: int, _frame: object) -> None:
-        """A signal that has also reached the server has reached the worker itself."""
-        time.sleep(BROADCAST_S)
-        if not is_pending(number, process_status(parent_in(process_status(worker)))):
-            forward(number, None)
-
     for number in FORWARDED:
-        signal.signal(number, forward if number in {signal.SIGTERM, signal.SIGINT} else forward_once)
+        signal.signal(number, forward)
     with contextlib.suppress(OSError):
         if code := server.recv(4, socket.MSG_WAITALL):
             return int(struct.unpack("i", code)[0])

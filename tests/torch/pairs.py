@@ -98,6 +98,7 @@ LONG_FINAL_SAVE = Scenario(backend="raftkv", restarts="none", save_s=40, others=
 PWRITE = Scenario(save="pwrite", save_s=45)
 PWRITE_IN_THREAD = PWRITE._replace(saves_in="thread")
 PAUSE_IN_THREAD = PAUSE_BETWEEN_FILES._replace(saves_in="thread")
+LINES = Scenario(save="lines", save_s=12)
 LONG_HANDLER = Scenario(backend="c10d", shutdown_timeout_s=120, saves_in="handler", save_s=40)
 
 

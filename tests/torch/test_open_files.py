@@ -4,10 +4,12 @@ import os
 import subprocess
 import sys
 from contextlib import contextmanager
+from types import SimpleNamespace
 
 import pytest
 
 from raftkv._stops.open_files import OpenFiles
+from raftkv._stops.waits import POLL_S, STILL_S, Waits
 from tests.embed.leftovers import until
 
 STEPS = """
@@ -46,6 +48,19 @@ def test_file_counts_while_it_grows_although_its_position_stays(tmp_path, name, 
             files.poll([writer.pid], now)
             counts.append(bool(files.written(30)))
     assert counts == expected
+
+
+@pytest.mark.parametrize(("size", "expected"), [(10, True), (20_000, False)])
+def test_worker_that_is_always_seen_at_one_place_waits_only_if_its_log_hardly_grows(tmp_path, size, expected):
+    waits = Waits(SimpleNamespace(waits=lambda *_: {0: "one place"}))
+    with running(STEPS, tmp_path / "predictions.jsonl", 0) as writer:
+        results = []
+        for _ in range(int(3 * STILL_S / POLL_S)):
+            writer.stdin.write(b"%d\n" % size)
+            writer.stdout.readline()
+            waits.poll_files({0: writer.pid})
+            results.append(waits.poll({0: writer.pid}))
+    assert any(results) == expected
 
 
 def test_write_counts_as_hung_after_ten_minutes_without_progress(tmp_path):

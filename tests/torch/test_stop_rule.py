@@ -1,9 +1,13 @@
 """When workers get a signal after an event on another node. Shell scripts stand for workers that raftkv cannot read."""
 
 import os
+import shlex
 import signal
+import subprocess
+import sys
 from types import SimpleNamespace
 
+import psutil
 import pytest
 
 from raftkv.pb import rendezvous as pb
@@ -156,16 +160,10 @@ def test_worker_that_cannot_be_read_is_left_alone_until_write_timeout(unchanged,
 
 
 @exhaustive
-@pytest.mark.parametrize(
-    ("adopt", "count", "program"),
-    [("", 1, ""), ("1", 1, ""), ("1", 2, ""), ("preload=ftplib", 1, "-m raftkv.preloaded")],
-    ids=["torch", "one_node", "two_nodes", "preloaded"],
-)
-def test_signal_to_all_processes_reaches_a_worker_once(unchanged, adopt, count, program):
+@pytest.mark.parametrize(("adopt", "count"), [("", 1), ("1", 1), ("1", 2)], ids=["torch", "one_node", "two_nodes"])
+def test_signal_to_all_processes_reaches_a_worker_once(unchanged, adopt, count):
     (unchanged.folder / "counts.py").write_text(COUNTS_SIGNALS)
-    nodes = [
-        unchanged.start(f"{STATIC} --nnodes {count}", rank, adopt, program=f"{program} counts.py") for rank in range(count)
-    ]
+    nodes = [unchanged.start(f"{STATIC} --nnodes {count}", rank, adopt, program="counts.py") for rank in range(count)]
     for each in nodes:
         each.until_said("ready")
     for pid in [pid for each in nodes for pid in (*descendants(each.pid), each.pid)]:
@@ -175,13 +173,45 @@ def test_signal_to_all_processes_reaches_a_worker_once(unchanged, adopt, count, 
 
 
 @exhaustive
-@pytest.mark.parametrize(("adopt", "program"), [("1", ""), ("preload=ftplib", "-m raftkv.preloaded")])
-def test_signal_to_the_agent_alone_reaches_a_worker_once(unchanged, adopt, program):
+@pytest.mark.parametrize(
+    ("adopt", "program", "receivers"),
+    [
+        ("notice_signals=SIGUSR1", "", "agent"),
+        ("notice_signals=SIGUSR1,preload=ftplib", "-m raftkv.preloaded", "agent"),
+        ("1", "", "children"),
+        ("preload=ftplib", "-m raftkv.preloaded", "children"),
+    ],
+)
+def test_signal_to_some_processes_reaches_a_worker_once(unchanged, adopt, program, receivers):
     (unchanged.folder / "counts.py").write_text(COUNTS_SIGNALS)
     node = unchanged.start("--standalone", 0, adopt, program=f"{program} counts.py")
     node.until_said("ready")
-    node.send_signal(signal.SIGUSR1)
+    for each in [node] if receivers == "agent" else psutil.Process(node.pid).children():
+        each.send_signal(signal.SIGUSR1)
     assert node.until_said(r"signals: (\d+)") == "1"
+
+
+@exhaustive
+def test_agent_that_withholds_a_signal_waits_for_its_workers_until_sigterm(unchanged):
+    (unchanged.folder / "counts.py").write_text(COUNTS_SIGNALS)
+    node = unchanged.start("--standalone", 0, "shutdown_timeout=1", program="counts.py")
+    node.until_said("ready")
+    for _ in range(2):
+        node.send_signal(signal.SIGUSR1)
+        node.until_said("add notice_signals=SIGUSR1 to RAFTKV_ADOPT")
+    assert not node.ended_within(4)
+    node.process.terminate()
+    assert (node.wait(), node.said("signals: ")) == (1, [])
+
+
+@exhaustive
+@pytest.mark.parametrize("outcome_of_close", [pb.CANCELED, pb.FAILED])
+def test_close_stops_the_workers_of_an_adopted_job(unchanged, outcome_of_close):
+    both = unchanged.running(STATIC)
+    command = shlex.split(both[0].until_said("Inspect it with: raftkv (.*) job show"))
+    flags = ["--failed"] * (outcome_of_close == pb.FAILED)
+    subprocess.run([sys.executable, "-m", "raftkv_cli.main", *command, "job", "close", both[0].job(), *flags], check=True)
+    assert outcome(both) == "0/2 exit 1; 1/2 exit 1"
 
 
 @exhaustive

@@ -56,7 +56,7 @@ from raftkv.torch._launch.handler import RaftkvRendezvous
 from raftkv.torch._launch.identity import submission_for_workers
 from raftkv.torch._launch.launcher import calling_agent, calling_config, starts_python, without_traceback
 from raftkv.torch._launch.ranks import ExchangeStore
-from raftkv.torch._launch.stop_events import StopEvents
+from raftkv.torch._launch.stop_events import CLOSED_BY_AGENT, StopEvents
 from raftkv.torch._libraries import TORCH
 from raftkv.torch.store import Store
 
@@ -120,6 +120,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         self._launch = launch = handshake.launch
         super().__init__(launch.on_raftkv(adoption.job, adoption.access.endpoints, adoption.slot), adoption.access)
         self._exits = Exits(self._options, launch.requeue_code)
+        self._signals.withhold_unchosen()
         self._diagnosis.has_master_addr = True
         self._diagnosis.keeps_history = False
         self._membership.preloading.kills_orphans = False
@@ -339,7 +340,7 @@ async def _fail_job(client: Client, participant: Participant, reason: str) -> No
     """Otherwise the error with which this agent ends would count as the cause."""
     with suppress(RaftKVError, TimeoutError):
         async with asyncio.timeout(REACH_S):
-            await client.rendezvous(participant.job).close(reason, outcome=pb.FAILED)
+            await client.rendezvous(participant.job).close(CLOSED_BY_AGENT + reason, outcome=pb.FAILED)
             await participant.until(lambda status: status.phase == pb.CLOSED)
 
 

@@ -251,7 +251,10 @@ class Handshake:
         if status.phase == pb.CLOSED or status.paused or is_ending:
             return f"the next master at {master}, because job {status.job} has ended", ""
         if of_rank:
-            return f"the master at {master}, because {of_rank}", "To run two launches at once, give each its own port"
+            return (
+                f"the master at {master}, because {of_rank}",
+                "A replacement needs the command of its node. To run two launches at once, give each its own port",
+            )
         return None
 
     def _reopen(self) -> None:

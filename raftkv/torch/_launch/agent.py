@@ -19,6 +19,7 @@ tests/torch/test_job_life.py fails if torch renames what is used here; `make tes
 
 import asyncio
 import fcntl
+import math
 import os
 import signal
 import socket
@@ -33,6 +34,7 @@ from torch.distributed.elastic.agent.server.api import RunResult, WorkerState
 from torch.distributed.elastic.multiprocessing.api import SignalException, _terminate_process_handler
 from torch.distributed.elastic.multiprocessing.errors import ProcessFailure
 
+from raftkv._adoption import ADOPT
 from raftkv._stops.open_files import wait_for_exit
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.participant import channel_of
@@ -48,7 +50,7 @@ from raftkv.round_end.compat import end_of
 from raftkv.torch._launch.diagnosis import Diagnosis
 from raftkv.torch._launch.failures import POLL_S, WorkerFailure
 from raftkv.torch._launch.kept_workers import KeptWorkers
-from raftkv.torch._launch.signals import NoticeSignals, has_reached_all, signals_deferred
+from raftkv.torch._launch.signals import NoticeSignals, signals_deferred
 from raftkv.torch._launch.stops import Stops, terminate
 
 REPORT_S = 30
@@ -400,8 +402,8 @@ class AgentHooks:
             death_sig = self._stop_with_notice(received)
         elif self._node is not None and self._node.cut_off and self.state not in _ENDED:
             death_sig = signal.SIGKILL  # SIGTERM would be a notice, after which they save
-        elif signalled and received in self._signals.all - {signal.SIGTERM} and self._diagnosis.running():
-            death_sig = self._pass_on_once(received)
+        elif signalled and received in self._signals.withheld and self._diagnosis.running():
+            death_sig = self._outlast_workers(received)
         if signalled or self.state is not State.RESTARTING:
             self.dismiss_workers()
         if self.state is not State.SUCCEEDED:
@@ -412,13 +414,18 @@ class AgentHooks:
         if signalled:
             self._after_signal(received)
 
-    def _pass_on_once(self, received: signal.Signals) -> signal.Signals:
-        """Returns the signal for the workers that still run. torch's own agent would have died without passing it on."""
-        self._signals.ignore()
-        if not has_reached_all(received):
-            return received
-        wait_for_exit(self._diagnosis.running, self._shutdown_timeout_s)
-        return signal.SIGKILL
+    def _outlast_workers(self, received: signal.Signals) -> signal.Signals:
+        """Waits for their end, or for another signal. Returns the signal for those that still run."""
+        self._signals.ignore(self._signals.withheld)
+        try:
+            log_line(
+                f"{received.name} is not forwarded, as under torch: waiting for the workers to end, or for SIGTERM."
+                f" To forward it, add notice_signals={received.name} to {ADOPT}"
+            )
+            wait_for_exit(self._diagnosis.running, math.inf, POLL_S)
+        except SignalException as error:
+            return signal.Signals(error.sigval)
+        return signal.SIGTERM
 
     def _workers_answer_notices(self) -> bool:
         """Asks the cluster before it denies that, because they may have begun to just now."""
@@ -438,7 +445,7 @@ class AgentHooks:
         assert self._node is not None
         participant, workers, timeout_s = self._node.participant, self._agent._pcontext, self._shutdown_timeout_s
         deadline, signal_at = CLOCK.now() + timeout_s, CLOCK.now() + CONFIRM_S
-        self._signals.ignore()
+        self._signals.ignore(self._signals.all)
         self.state = State.NOTIFIED
         log_line(f"{received.name}: the workers have {timeout_s:g} s to finish their step and save")
         notice = participant.preempt(received.name)

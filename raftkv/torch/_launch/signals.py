@@ -3,10 +3,8 @@
 import os
 import signal
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from types import FrameType
 from typing import Any
 
@@ -14,7 +12,6 @@ from torch.distributed.elastic.multiprocessing import api as processes
 from torch.distributed.elastic.multiprocessing.api import _terminate_process_handler
 
 from raftkv.client.jobs.signals import NOTICE_SIGNALS, parse_signals
-from raftkv.preloaded import BROADCAST_S, is_pending, parent_in, process_status
 from raftkv.torch._launch.rdzv_conf import label
 
 SIGNALS_TO_HANDLE = "TORCHELASTIC_SIGNALS_TO_HANDLE"
@@ -32,7 +29,13 @@ class NoticeSignals:
         handled = {name.strip() for name in os.environ.get(SIGNALS_TO_HANDLE, "").split(",")} - HANDLED_BY_DEFAULT
         self._chosen = named | {each for each in signal.Signals if each.name in handled}
         self.all = self._chosen | {signal.SIGTERM} | (set() if named else {signal.SIGUSR1})
+        self.withheld: set[signal.Signals] = set()
+        """Those that the agent does not forward."""
         self._earlier: dict[int, Callable[[int, FrameType | None], object]] = {}
+
+    def withhold_unchosen(self) -> None:
+        """As torch's own agent, which dies of SIGUSR1. Slurm sends that to the workers too, so they would get it twice."""
+        self.withheld = self.all - self._chosen - {signal.SIGTERM}
 
     def environment(self) -> dict[str, str]:
         """For the workers, which a scheduler may signal, too."""
@@ -49,9 +52,9 @@ class NoticeSignals:
                 if callable(earlier) and earlier not in {_terminate_process_handler, _ignore}:
                     self._earlier[number] = earlier
 
-    def ignore(self) -> None:
+    def ignore(self, signals: Iterable[signal.Signals]) -> None:
         """While the workers save: schedulers repeat their signal, or follow SIGUSR1 with SIGTERM."""
-        for number in self.all:
+        for number in signals:
             signal.signal(number, _ignore)
 
     def pass_on(self, received: signal.Signals) -> None:
@@ -93,13 +96,6 @@ def signals_deferred() -> Iterator[None]:
         replace(defer, _terminate_process_handler)
         if received:
             _terminate_process_handler(received[0], None)
-
-
-def has_reached_all(received: signal.Signals) -> bool:
-    """Whether a scheduler has sent it to every process. The agent's helper processes block signals, so it is pending in them."""
-    time.sleep(BROADCAST_S)
-    statuses = (process_status(each.name) for each in Path("/proc").glob("[0-9]*"))
-    return any(parent_in(each) == os.getpid() and is_pending(received, each) for each in statuses)
 
 
 def _ignore(_number: int, _frame: FrameType | None) -> None:

@@ -12,6 +12,8 @@ GRACE_S = 30.0
 """Longer than c10d needs to notice a lost node."""
 DEPARTURES = LOSSES | {pb.End.LEFT, pb.End.EXCLUDED}
 """The ends of a round after which torch restarts workers even without --max-restarts."""
+CLOSED_BY_AGENT = "restarts are off, and "
+"""Begins the reason with which an adopted agent closes its job after a node has left. That is no order of a user."""
 
 
 class Limit(NamedTuple):
@@ -32,7 +34,6 @@ class StopEvents:
         """`restarts`: --max-restarts of the command; None: its backend is the static one, whose agents ignore other nodes."""
         self._restarts = restarts
         self._has_standstill_timeout = has_standstill_timeout
-        self._is_adopted = is_adopted
         self.ordered = Limit(0, math.inf if is_adopted else 0)
         """After a command, a fatal exit code, or this node's own loss."""
         self.master_has_ended = False
@@ -43,8 +44,7 @@ class StopEvents:
         end = end_of(status)
         if status.token == world.token:  # nodes wait to join, or the master has ended
             return NO_LIMIT if self._restarts is None else SOON
-        is_by_agent = self._is_adopted and status.outcome == pb.FAILED  # it closes the job after a node has left
-        is_closed = status.outcome == pb.SUCCEEDED or (end.kind == pb.End.CLOSED and not is_by_agent)
+        is_closed = status.outcome == pb.SUCCEEDED or (end.kind == pb.End.CLOSED and not end.text.startswith(CLOSED_BY_AGENT))
         if is_closed or status.exit_code or status.paused or status.preempted:
             return self.ordered
         if end.kind == pb.End.HANG or (self._has_standstill_timeout and (end.wait or end.gave_up)):

@@ -47,6 +47,16 @@ def write(name, chunks, *, by_offset=False):
             time.sleep(CHUNK_S)
 
 
+def write_lines():
+    """A log by its name, in a loop that is always seen in the same line."""
+    note("wrote")
+    wait_for_fault()
+    end = time.perf_counter() + PLAN.save_s
+    with Path("predictions.jsonl").open("wb", 0) as file:
+        while file.write(b"{}\n") and time.perf_counter() < end:
+            pass
+
+
 def collect_shards():
     shard = torch.ones(8, device=DEVICE)
     wait_for_fault()
@@ -77,6 +87,8 @@ def save():
             for number in range(PLAN.save_s // (PAUSE_S + 1)):
                 time.sleep(PAUSE_S)
                 write(f"optimizer{number}.pt", 4)
+        case "lines":
+            write_lines()
         case "gather" | "recv":
             write("config.pt", 1)
             collect_shards()
