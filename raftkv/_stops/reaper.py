@@ -34,7 +34,7 @@ from raftkv.client.jobs.participant import node_lease
 from raftkv.client.lease import HeldLease
 from raftkv.errors import RaftKVError
 from raftkv.log_line import log_line
-from raftkv.preloaded import ADDRESS, process_status
+from raftkv.preloaded import ADDRESS
 
 POLL_S = 1.0
 """For the member."""
@@ -146,7 +146,10 @@ class WorkerProcesses:
 
 
 def _is_alive(pid: int) -> bool:
-    return (status := process_status(pid)) != "" and "\nState:\tZ" not in status
+    try:
+        return b"\nState:\tZ" not in Path(f"/proc/{pid}/status").read_bytes()
+    except OSError:
+        return False
 
 
 def _identity(pid: int) -> str:

@@ -29,7 +29,7 @@ class NoticeSignals:
         handled = {name.strip() for name in os.environ.get(SIGNALS_TO_HANDLE, "").split(",")} - HANDLED_BY_DEFAULT
         self._chosen = named | {each for each in signal.Signals if each.name in handled}
         self.all = self._chosen | {signal.SIGTERM} | (set() if named else {signal.SIGUSR1})
-        self.withheld: set[signal.Signals] = set()
+        self.withheld = frozenset[signal.Signals]()
         """Those that the agent does not forward."""
         self._earlier: dict[int, Callable[[int, FrameType | None], object]] = {}
 
