@@ -168,7 +168,7 @@ def test_signal_to_all_processes_reaches_a_worker_once(unchanged, adopt, count):
         each.until_said("ready")
     for pid in [pid for each in nodes for pid in (*descendants(each.pid), each.pid)]:
         os.kill(pid, signal.SIGUSR1)
-    until(lambda: all(each.said("signals") for each in nodes), timeout_s=20)
+    until(lambda: all(each.said("signals: ") for each in nodes), timeout_s=20)
     assert [each.said(r"signals: (\d+)") for each in nodes] == [["1"]] * count
 
 
