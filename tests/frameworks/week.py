@@ -96,6 +96,8 @@ class Week:
         self.writers, self.promised = {}, {}
         """By checkpoint: the command that has saved it, and the weights with which that launch may end."""
         self.succeeded, self.used_names, self.oracles = set(), set(), {}
+        self.found_names = set()
+        """The paths that the script has found and passed itself. They are no new names either."""
         self.folder_backup, self.snapshot = None, root / "snapshot"
 
     def chance(self, probability):
@@ -166,6 +168,7 @@ class Week:
         must_start = is_retry or command == self.unfinished or self.is_always_allowed(command)
         for may_restart in (True, False):
             fault = self.draw_fault("crash", "SIGTERM") if is_disturbed else None
+            self.found_names |= {each.path for each in self.checkpoints(command.folder)[-1:] if command.resume == FOUND}
             outcome = self.check(command, must_start, launch.run, fails=None, variables=variables, fault=fault)
             self.used_names |= set() if outcome == "failed" else {command.job, command.resume}
             if outcome in {"succeeded", "stopped"} or not may_restart or self.chance(0.6):
@@ -192,7 +195,7 @@ class Week:
 
     def is_always_allowed(self, command):
         saved = self.checkpoints(command.folder)
-        if command.consent or (has_path(command) and command.resume not in self.used_names):
+        if command.consent or (has_path(command) and command.resume not in self.used_names | self.found_names):
             return True
         return command.resume in {LAST, FOUND} if saved else command.job not in self.used_names
 
