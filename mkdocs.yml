@@ -126,6 +126,7 @@ nav:
       - Job options (--rdzv-conf): reference/job-options.md
       - Job lifecycle, restarts and timeouts: reference/job-rules.md
       - Reruns, exit codes and reusing a rendezvous id: reference/runs.md
+      - When workers are stopped: reference/stopping.md
       - Adopted launches (RAFTKV_ADOPT): reference/adoption.md
       - Root cause analysis of failures and hangs: reference/diagnosis.md
       - Resuming training from a checkpoint: reference/resuming.md

@@ -11,6 +11,7 @@ from raftkv.round_end.record import changed, sentence
 
 STATE_NAMES = {number: name.lower() for name, number in pb.JobState.Kind.items()}
 MAX_NAMED = 8
+MAX_ROUNDS = 16
 RERUN_ADVICE = "With --rdzv-conf rerun=true, a launch after a success or failure runs the same command again"
 _STORE_TIMEOUT = re.compile(r"waiting for clients|timed out after \S+ while trying to connect to \(")
 _OWN_STORE_TIMEOUT = re.compile(
@@ -119,8 +120,17 @@ def conclusion(status: pb.JobStatus, of: str = "") -> str:
     return f"{beginning} {first_cause(status)}"
 
 
-def why_failed(status: pb.JobStatus, *, has_master_addr: bool = False) -> Iterator[Finding]:
-    """Yields the problems of the network, and last the cause of a failed job. `has_master_addr`: as for `own_stores`."""
+def last_rounds(job: str, history: pb.HistoryResponse) -> list[str]:
+    """A heading and a line for each round, as in `raftkv job history`; empty if no round has ended."""
+    lines = [printable(f"  Round {each.round}: {each.reason}") for each in history.rounds[-MAX_ROUNDS:]]
+    return [f"the last rounds of job {job}, and why they ended:", *lines] if lines else []
+
+
+def why_failed(status: pb.JobStatus, *, has_master_addr: bool = False, keeps_history: bool = True) -> Iterator[Finding]:
+    """Yields the problems of the network, and last the cause of a failed job.
+
+    `has_master_addr`: as for `own_stores`. `keeps_history`: whether the cluster outlasts the job.
+    """
     yield from broken_links(status)
     yield from loopback_names(status)
     yield from own_stores(status, has_master_addr=has_master_addr)
@@ -128,7 +138,7 @@ def why_failed(status: pb.JobStatus, *, has_master_addr: bool = False) -> Iterat
         if status.places:
             yield _note(status, "job-places", status.places, "")
         end = end_of(status)
-        advice = f"`raftkv job history {status.job}` shows all rounds." if status.round > 1 else ""
+        advice = f"`raftkv job history {status.job}` shows all rounds." if keeps_history and status.round > 1 else ""
         if end.evidence == pb.Evidence.LOST_PEER and not (end.wait or end.gave_up or status.link_problem):
             has_hint = status.loopback or any(own_stores(status))
             advice = "No node has reported another error" + ("." if has_hint else ", so its cause is unknown.")

@@ -1,6 +1,7 @@
-"""The parts of an adopted launch's stop that run without torch. raftkv/torch/_adopt/ has the others.
+"""The parts of a stop of workers that run without torch. raftkv/torch/_launch/stops.py has the rule.
 
-open_files.py       whether workers write a file
-shared_writes.py    whether those of other nodes do
-reaper.py           stops the workers of a killed agent before the next workers start
+open_files.py    whether workers write a file
+waits.py         whether they only wait for other ranks
+keys.py          the same for the other nodes
+reaper.py        stops the workers of a killed agent before the next workers start
 """

@@ -3,7 +3,7 @@
 import os
 import re
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -12,7 +12,7 @@ from raftkv.clock import SystemClock
 from raftkv.preloaded.server import worker_behind
 
 PROGRESS_BYTES = 64 << 10
-"""More than a log grows within `idle_s`."""
+"""More than a log grows during a stop."""
 BLOCKED_S = 600.0
 """A system call that lasts for longer counts as hung. This is NCCL's timeout."""
 NO_FILES = re.compile(r"[^/]|/(dev|proc|sys)/(?!shm/)|.* \(deleted\)$")
@@ -20,7 +20,6 @@ LOGS = re.compile(r"\.(log|txt|out|err|csv|tsv|jsonl|wandb|lock)$|tfevents[^/]*$
 """They stay open, and would delay each restart."""
 WRITE_PAUSE_S = 3.0
 """Between two files of a save."""
-FILES_POLL_S = 0.25
 EXIT_POLL_S = 0.01
 CLOCK = SystemClock()
 Running = Callable[[], Mapping[int, int]]
@@ -34,18 +33,22 @@ def wait_for_exit(running: Running, timeout_s: float, poll_s: float = EXIT_POLL_
 
 
 class OpenFiles:
-    """A file counts until it has made no progress for `idle_s`. Output streams, logs and files in append mode do not count."""
+    """Output streams, logs and files in append mode count only in `output`."""
 
-    def __init__(self, idle_s: float) -> None:
-        self._idle_s = idle_s
+    def __init__(self) -> None:
         self._progress: dict[str, tuple[int, float]] = {}
-        """Position and time, by name."""
+        """Bytes and time, by name."""
         self._active_at: dict[str, float] = {}
+        self._open: Collection[str] = ()
+        self._polled_at = 0.0
+        self.output = 0
+        """All that the processes have written, also to logs, pipes and sockets, in units of PROGRESS_BYTES."""
 
-    def active(self, workers: Iterable[int], now: float) -> str:
-        """The name of a file that these processes or their descendants are writing; empty if there is none."""
+    def poll(self, workers: Iterable[int], now: float) -> None:
+        """Reads the files of these processes and of their descendants."""
         inherited = dict(_written_by(Path("/proc/self")))
         processes = list(_with_descendants(workers))
+        self.output = sum(int(_numbers(each / "io").get("wchar", "0")) for each in processes) // PROGRESS_BYTES
         files = {each for process in processes for each in _written_by(process) if each[0] not in inherited}
         positions = dict(sorted(files))  # the highest of each file
         busy = {name for process in processes for name in _in_system_calls(process)} if files else set()
@@ -55,7 +58,12 @@ class OpenFiles:
                 self._active_at[name] = now
             elif name in busy and now - self._progress[name][1] < BLOCKED_S:
                 self._active_at[name] = now
-        return next((name for name in positions if now - self._active_at[name] < self._idle_s), "")
+        self._open, self._polled_at = positions.keys(), now
+
+    def written(self, within_s: float) -> str:
+        """The name of a file that has made progress so shortly before the last poll; empty if there is none."""
+        limits = {name: within_s if name in self._open else min(within_s, WRITE_PAUSE_S) for name in self._active_at}
+        return next((name for name, limit_s in limits.items() if self._polled_at - self._active_at[name] < limit_s), "")
 
 
 def _with_descendants(workers: Iterable[int]) -> Iterator[Path]:
@@ -81,7 +89,7 @@ def _in_system_calls(process: Path) -> Iterator[str]:
 
 
 def _written_by(process: Path) -> Iterator[tuple[str, int]]:
-    """Name and position of each file."""
+    """Each file, with its position plus all that the process has written, because `pwrite` and a mapping move no position."""
     names = {}
     with suppress(OSError):
         for link in (process / "fd").iterdir():
@@ -91,7 +99,15 @@ def _written_by(process: Path) -> Iterator[tuple[str, int]]:
     for link, name in names.items():
         if name not in streams and not NO_FILES.match(name) and not LOGS.search(name):
             with suppress(OSError):
-                info = dict(re.findall(r"(\w+):\s*(\d+)", (process / "fdinfo" / link.name).read_text()))
+                info = _numbers(process / "fdinfo" / link.name)
                 flags = int(info.get("flags", "0"), 8)
                 if flags & os.O_ACCMODE and not flags & os.O_APPEND:
-                    yield name, int(info.get("pos", "0"))
+                    counts = _numbers(process / "io")
+                    yield name, int(info.get("pos", "0")) + int(counts.get("wchar", "0")) + int(counts.get("write_bytes", "0"))
+
+
+def _numbers(file: Path) -> dict[str, str]:
+    try:
+        return dict(re.findall(r"(\w+):\s*(\d+)", file.read_text()))
+    except OSError:
+        return {}

@@ -1,9 +1,8 @@
 """A process that outlives its agent, so that orphaned workers can finish a save, and no later round writes beside them.
 
     event                                              the reaper
-    a node connects                                    reports whether its workers write, and whether they are orphans
-    its input ends while workers run                   puts a key, for which later rounds wait
-    a new world forms, and no agent has a key          waits while any orphans write, and stops its own
+    its input ends while workers run                   puts a key (keys.py), for which the other nodes wait
+    a new world forms, and no agent has a key          stops the orphans when they only wait, or at write_timeout
     the orphans end, or another launch has the port    exits
 
 It sends no signal earlier: under torch orphans live on, and their end could make a peer fail during its save.
@@ -12,35 +11,33 @@ It sends no signal earlier: under torch orphans live on, and their end could mak
 import asyncio
 import json
 import logging
-import math
 import os
-import resource
 import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Iterable, Sequence
-from contextlib import closing, suppress
+import time
+from collections import Counter
+from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TextIO
 
-from raftkv._stops.open_files import CLOCK, FILES_POLL_S, WRITE_PAUSE_S, OpenFiles, wait_for_exit
-from raftkv._stops.shared_writes import Address, Report, SharedWrites
+from raftkv._stops import waits
+from raftkv._stops.keys import StopKeys, Stopping
+from raftkv._stops.open_files import CLOCK, wait_for_exit
 from raftkv.client import Client
 from raftkv.client.environment import Access
 from raftkv.client.jobs.attempts import process_identity
+from raftkv.client.jobs.observers import Observers
 from raftkv.client.jobs.participant import node_lease
 from raftkv.client.lease import HeldLease
 from raftkv.errors import RaftKVError
 from raftkv.log_line import log_line
 from raftkv.preloaded import ADDRESS
 
-WRITERS = "/raftkv/adopt/writers/"
-"""A leased key for each node on which workers of an ended round may still write."""
-WRITERS_WITH_AGENT = WRITERS + "agents/"
-WRITERS_WITHOUT_AGENT = WRITERS + "orphans/"
 POLL_S = 1.0
-"""For the member. A write is reported for as long, so that no reader misses it."""
+"""For the member."""
 
 
 class ReaperOptions(NamedTuple):
@@ -56,27 +53,24 @@ class Workers(NamedTuple):
 
     token: int
     identities: list[tuple[int, str]]
+    """In the order of the local ranks."""
     shutdown_timeout_s: float
     preloaded_address: str
-    reapers: Sequence[Address] = ()
 
 
 class Reaper:
     """The agent's side. If the process cannot run, orphans live on as under torch."""
 
-    def __init__(self, access: Access, options: ReaperOptions) -> None:
-        self.port = 0
-        """For its reports. It changes with the process."""
+    def __init__(self, access: Access, options: ReaperOptions, observers: Observers | None) -> None:
         self._options = options
+        self._listeners = [] if observers is None else [observers.listener.fileno()]
         self._environment = os.environ | access.environment()
         self._process: subprocess.Popen[bytes] | None = None
         os.register_at_fork(after_in_child=self._close_input)
 
-    def watch(self, token: int, pids: Iterable[int], shutdown_timeout_s: float, reapers: Sequence[Address]) -> None:
+    def watch(self, token: int, pids: Iterable[int], shutdown_timeout_s: float) -> None:
         """Replaces the workers of the last call."""
-        workers = Workers(
-            token, [(pid, _identity(pid)) for pid in pids], shutdown_timeout_s, os.environ.get(ADDRESS, ""), reapers
-        )
+        workers = Workers(token, [(pid, _identity(pid)) for pid in pids], shutdown_timeout_s, os.environ.get(ADDRESS, ""))
         if self._process is not None and self._process.stdin is not None:
             with suppress(BrokenPipeError):
                 self._process.stdin.write(f"{json.dumps(workers)}\n".encode())
@@ -94,19 +88,15 @@ class Reaper:
         self.close()
         before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # inherited, against a scheduler's signals
         try:
-            has_ipv6 = socket.has_dualstack_ipv6()
-            family = socket.AF_INET6 if has_ipv6 else socket.AF_INET
-            with socket.create_server(("", 0), family=family, dualstack_ipv6=has_ipv6) as listener:
-                self.port = listener.getsockname()[1]
-                self._process = subprocess.Popen(  # noqa: S603 (this module)
-                    [sys.executable, "-P", "-m", __name__, json.dumps(self._options), str(listener.fileno())],
-                    bufsize=0,
-                    stdin=subprocess.PIPE,
-                    stdout=subprocess.PIPE,
-                    env=self._environment,
-                    pass_fds=[listener.fileno()],
-                    start_new_session=True,
-                )
+            self._process = subprocess.Popen(  # noqa: S603 (this module)
+                [sys.executable, "-P", "-m", __name__, json.dumps(self._options), *map(str, self._listeners)],
+                bufsize=0,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                env=self._environment,
+                pass_fds=self._listeners,
+                start_new_session=True,
+            )
         except OSError as error:
             log_line(f"WARNING: if this agent is killed, its workers are not stopped before a restart: {error}")
         finally:
@@ -121,33 +111,45 @@ class Reaper:
 
 
 class WorkerProcesses:
-    """The workers that still run, with the process groups that they lead. A function has the agent's group."""
+    """The workers of one round. A container's first process may never collect a zombie."""
 
     def __init__(self, workers: Workers) -> None:
-        self._ids = {pid for pid, identity in workers.identities if identity and identity == _identity(pid)}
-        self._timeout_s = workers.shutdown_timeout_s
+        self._workers = workers
 
     def running(self) -> dict[int, int]:
-        """Their processes, numbered. A container's first process may never collect a zombie."""
-        found = {}
-        for process in Path("/proc").glob("[0-9]*"):
-            with suppress(OSError):
-                pid = int(process.name)
-                worker = pid if pid in self._ids else os.getpgid(pid)
-                if worker in self._ids and b"\nState:\tZ" not in (process / "status").read_bytes():
-                    found[pid] = worker
-        self._ids = set(found.values())  # the others may be reused
-        return dict(enumerate(found))
+        """The ids of those that have not ended, by local rank."""
+        known = enumerate(self._workers.identities)
+        return {worker: pid for worker, (pid, identity) in known if identity and identity == _identity(pid) and _is_alive(pid)}
 
     def stop(self) -> None:
+        """With the process groups that they lead. A function has the agent's group."""
+        workers = set(self.running().values())
+
+        def remaining() -> dict[int, int]:
+            found = {}
+            for process in Path("/proc").glob("[0-9]*"):
+                with suppress(OSError):
+                    pid = int(process.name)
+                    if (worker := pid if pid in workers else os.getpgid(pid)) in workers and _is_alive(pid):
+                        found[pid] = worker
+            workers.intersection_update(found.values())  # the others may be reused
+            return found
+
         for number in (signal.SIGTERM, signal.SIGKILL):
-            for worker in self._ids:
+            for worker in workers:
                 with suppress(OSError):
                     try:
                         os.killpg(worker, number)
                     except ProcessLookupError:
                         os.kill(worker, number)
-            wait_for_exit(self.running, self._timeout_s, FILES_POLL_S)
+            wait_for_exit(remaining, self._workers.shutdown_timeout_s, waits.POLL_S)
+
+
+def _is_alive(pid: int) -> bool:
+    try:
+        return b"\nState:\tZ" not in Path(f"/proc/{pid}/status").read_bytes()
+    except OSError:
+        return False
 
 
 def _identity(pid: int) -> str:
@@ -158,105 +160,79 @@ def _identity(pid: int) -> str:
 
 
 class Reaping:
-    """The reaper's side."""
+    """The reaper's side, after the agent's end."""
 
-    def __init__(self, client: Client, options: ReaperOptions) -> None:
-        self._client, self._options = client, options
-        self._workers = Workers(0, [], 0, "")
-        self._has_agent = True
-        self._readers = 0
-        self._written_at = -math.inf
+    def __init__(self, client: Client, options: ReaperOptions, workers: Workers, observers: Observers | None) -> None:
+        self._client, self._options, self._token, self._observers = client, options, workers.token, observers
+        self._keys = StopKeys(client, options.job)
+        self._orphans = WorkerProcesses(workers)
         self._lease: HeldLease | None = None
 
-    async def run(self, listener: socket.socket) -> None:
-        server = await asyncio.start_server(self._report, sock=listener, backlog=socket.SOMAXCONN)
-        polling = asyncio.get_running_loop().create_task(self._poll_files(), name="poll of files")
-        while line := await asyncio.to_thread(sys.stdin.readline):
-            self._workers = Workers(*json.loads(line))
-            if self._workers.preloaded_address:
-                os.environ[ADDRESS] = self._workers.preloaded_address
-        self._has_agent = False
-        orphans = WorkerProcesses(self._workers)
+    async def run(self) -> None:
         async with self._client:
-            if await self._wait_for_world(orphans):
-                log_line("the job restarts: the workers of the killed agent are stopped when they have finished writing")
-                await self._wait_for_files(orphans)
-                await asyncio.to_thread(orphans.stop)
+            if await self._wait_for_world():
+                await asyncio.to_thread(self._stop_orphans)
+            _close(sys.stderr)  # a reader such as `tee` waits for the end of its pipe
             if self._lease is not None:
                 await self._lease.close()
-        polling.cancel()
-        server.close()
 
-    async def _poll_files(self) -> None:
-        while True:
-            await asyncio.sleep(FILES_POLL_S)
-            workers = self._workers
-            if self._readers or not self._has_agent:
-                files, processes = OpenFiles(workers.shutdown_timeout_s), WorkerProcesses(workers)
-                while workers is self._workers and (self._readers or not self._has_agent):
-                    if files.active(processes.running().values(), CLOCK.now()):
-                        self._written_at = CLOCK.now()
-                    await asyncio.sleep(FILES_POLL_S)
-
-    async def _report(self, _reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._readers += 1
-        with closing(writer), suppress(OSError, asyncio.CancelledError):  # Python 3.11 would log the cancellation
-            while True:
-                await asyncio.sleep(FILES_POLL_S)
-                writer.write(Report(not self._has_agent, self._is_writing()).line(self._options.cluster))
-                await writer.drain()
-        self._readers -= 1
-
-    def _is_writing(self) -> bool:
-        return CLOCK.now() < self._written_at + POLL_S
-
-    async def _wait_for_world(self, orphans: WorkerProcesses) -> bool:
+    async def _wait_for_world(self) -> bool:
         """Returns whether one waits for the end of the orphans."""
-        while orphans.running():
+        while self._orphans.running():
             with suppress(RaftKVError):
                 if not await self._is_own_member():
                     break
-                await self._keep_key()
-                if await self._is_awaited():
+                if await self._is_awaited(await self._keep_key()):
                     return True
             await asyncio.sleep(POLL_S)
         return False
 
-    async def _wait_for_files(self, orphans: WorkerProcesses) -> None:
-        """Adds up its sleeps, because the clock also runs while the whole job is suspended."""
-        quiet_s, limit = 0.0, CLOCK.now() + max(self._options.write_timeout_s, WRITE_PAUSE_S)
-        with closing(SharedWrites(self._options.cluster, self._workers.reapers)) as shared:
-            while orphans.running() and quiet_s < WRITE_PAUSE_S and CLOCK.now() < limit:
-                await asyncio.sleep(FILES_POLL_S)
-                quiet_s = 0.0 if await shared.active() or self._is_writing() else quiet_s + FILES_POLL_S
+    def _stop_orphans(self) -> None:
+        """The workers of all living agents have ended, so a wait for other ranks is one for ended ranks."""
+        state, limit = waits.Waits(self._observers), CLOCK.now() + self._options.write_timeout_s
+        while (running := self._orphans.running()) and CLOCK.now() < limit:
+            state.poll_files(running)
+            if state.poll(running):
+                break
+            state.explain("the killed agent")
+            time.sleep(waits.POLL_S)
+        if running:
+            log_line("the job restarts, so the workers of the killed agent are stopped")
+            _close(sys.stderr)
+            self._orphans.stop()
 
     async def _is_own_member(self) -> bool:
         return all(each.name.endswith(f"@{self._options.cluster}") for each in (await self._client.members()).members)
 
-    async def _keep_key(self) -> None:
+    async def _keep_key(self) -> Counter[Stopping]:
+        """Returns the states of the other nodes."""
         if self._lease is None or not self._lease.alive:
             self._lease = node_lease(self._client, self._options.ttl, self._options.disconnect_grace_s)
             await self._lease.open()
-        if await self._client.get(key := f"{WRITERS_WITHOUT_AGENT}{self._lease.id:x}") is None:
-            await self._client.put(key, "", lease=self._lease.id)
+        own, others = await self._keys.read(self._lease.id)
+        if own is None:
+            await self._keys.set(self._lease.id, Stopping.ORPHANED)
+        return others
 
-    async def _is_awaited(self) -> bool:
+    async def _is_awaited(self, others: Counter[Stopping]) -> bool:
         status = await self._client.rendezvous(self._options.job).status()
-        return status.token > self._workers.token and not await has_keys(self._client, WRITERS_WITH_AGENT)
+        return status.token > self._token and others.keys() <= {Stopping.ORPHANED}
 
 
-async def has_keys(client: Client, prefix: str, timeout_s: float | None = None) -> bool:
-    return (await client.range(prefix, prefix=True, count_only=True, timeout=timeout_s)).count > 0
+def _close(stream: TextIO) -> None:
+    os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
 
 
 def _main() -> None:
     logging.disable(logging.WARNING)  # the member may end before the orphans
-    with suppress(ValueError, OSError):  # each node connects
-        most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    reaping = Reaping(Client(wait_for_ready=False), ReaperOptions(*json.loads(sys.argv[1])))
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # ends the wait of `Reaper.start`
-    asyncio.run(reaping.run(socket.socket(fileno=int(sys.argv[2]))))
+    client, workers = Client(wait_for_ready=False), Workers(0, [], 0, "")
+    _close(sys.stdout)  # ends the wait of `Reaper.start`
+    for line in sys.stdin:
+        workers = Workers(*json.loads(line))
+    if workers.preloaded_address:
+        os.environ[ADDRESS] = workers.preloaded_address
+    observers = Observers(socket.socket(fileno=int(sys.argv[2]))) if sys.argv[2:] else None
+    asyncio.run(Reaping(client, ReaperOptions(*json.loads(sys.argv[1])), workers, observers).run())
 
 
 if __name__ == "__main__":

@@ -8,7 +8,8 @@ Its thread starts only with the import of torch, which may start threads too, an
 The first packet is the local rank. Each further one has texts with NUL between them: the time, EXITING or RUNNING, the reading of the
 collectives (collectives.py), the stack, those of other threads, UNCAUGHT or HANDLED, and then type, message, place and innermost file
 of each exception, from the last to the one that began the chain. The answer to POLL has the state POLLED, and ends after the reading.
-That to SAMPLE has the state SAMPLED, and then `Collectives.sample`.
+That to SAMPLE has the state SAMPLED, and then `Collectives.sample`. That to WAIT has WAITED, and the result of waits.py.
+If the agent is killed, the observer connects once more, because a reaper may have its socket (raftkv/_stops/reaper.py).
 
 After a restart it also times the imports of libraries, and sends the names of slow ones to another socket (torch/_launch/preloading.py).
 """
@@ -45,8 +46,8 @@ READ_THEIR_RANK = ("lightning", "lightning_fabric", "pytorch_lightning", "torchm
 FOLDER = os.path.dirname(__file__)
 LIBRARIES = (os.path.dirname(os.__file__), os.path.dirname(FOLDER) + os.sep, "<frozen")
 EXITING, RUNNING, UNCAUGHT, HANDLED = "exiting", "running", "uncaught", "handled"
-POLLED, SAMPLED = "polled", "sampled"
-SAMPLE = b"s"
+POLLED, SAMPLED, WAITED = "polled", "sampled", "waited"
+SAMPLE, WAIT = b"s", b"w"
 POLL, STACK, RECORDER, THREADS = b"p", b"?", b"r", b"t"
 """The agent's requests. The last two are as STACK, with gloo's flight recorder, which takes up to 50 ms, or with the other threads."""
 MAX_THREADS = 12
@@ -134,14 +135,8 @@ class _ImportTimer:
 
 class _Observer:
     def __init__(self, address: str) -> None:
-        name, _, local_rank = address.partition("/")
-        connection = _socket.socket(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
-        try:
-            connection.connect(f"\0{name}")
-            connection.send(local_rank.encode())
-            self._descriptor = connection.detach()
-        finally:
-            connection.close()
+        self._address = address
+        self._descriptor = _connected(address)
         self._socket = os.fstat(self._descriptor)
         self._pid = os.getpid()
         self._main = _thread.get_ident()
@@ -150,6 +145,7 @@ class _Observer:
         """The thread's folder in /proc; empty while the thread starts."""
         self._frames = _loaded("frames")
         self._collectives: Any = None
+        self._waits: Any = None
         self._reading = allocate_lock()
         """Held during a reading, and from the exit on: a thread that is inside torch when the interpreter ends aborts the process."""
         self._exit_chain: list[str] = []
@@ -221,7 +217,7 @@ class _Observer:
 
     def end_thread(self) -> None:
         """Waits up to a second until the kernel has removed it. The exit is still reported."""
-        self._may_start_thread = False
+        self._may_start_thread, self._address = False, ""
         try:
             if self._task is None or not self._is_connected():
                 return
@@ -269,10 +265,22 @@ class _Observer:
     def _serve(self) -> None:
         self._task = f"/proc/self/task/{_thread.get_native_id()}"
         try:
+            self._answer_requests()
+            if self._address and self._is_connected():
+                descriptor = _connected(self._address)
+                os.dup2(descriptor, self._descriptor, inheritable=False)
+                os.close(descriptor)
+                self._socket = os.fstat(self._descriptor)
+                self._answer_requests()
+        except Exception:
+            pass
+
+    def _answer_requests(self) -> None:
+        try:
             while self._is_connected() and (request := read(self._descriptor, 1)):
                 with self._reading:
-                    self._send({POLL: POLLED, SAMPLE: SAMPLED}.get(request, RUNNING), request)
-        except Exception:
+                    self._send({POLL: POLLED, SAMPLE: SAMPLED, WAIT: WAITED}.get(request, RUNNING), request)
+        except ConnectionResetError:
             pass
 
     def _at_exit(self) -> None:
@@ -286,6 +294,8 @@ class _Observer:
                 calls = self._frames.calls_of(self._main)
                 if state == SAMPLED:
                     texts = [str(monotonic()), state, *self._reader().sample(calls)]
+                elif state == WAITED:
+                    texts = [str(time()), state, self._read_wait()]
                 else:
                     texts = [str(time()), state, self._read_collectives(calls, recorder=request == RECORDER)]
                 if state in (RUNNING, EXITING):
@@ -309,6 +319,14 @@ class _Observer:
         except Exception:
             return ""
 
+    def _read_wait(self) -> str:
+        """Empty if that fails."""
+        try:
+            self._waits = self._waits or _loaded("waits")
+            return str(self._waits.wait_of(self._main, self._frames.calls_of, self._reader()))
+        except Exception:
+            return ""
+
     def _other_threads(self) -> str:
         """`threading.enumerate` would take a lock."""
         known = getattr(sys.modules.get("threading"), "_active", {})
@@ -329,6 +347,20 @@ class _Observer:
         if error is None:
             error = self._frames.handled_by(self._main)
         return texts + _chain(error)
+
+
+def _connected(address: str) -> int:
+    """Any user can take the name after the agent's end."""
+    name, _, local_rank = address.partition("/")
+    connection = _socket.socket(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
+    try:
+        connection.connect(f"\0{name}")
+        if memoryview(connection.getsockopt(_socket.SOL_SOCKET, _socket.SO_PEERCRED, 12)).cast("I")[1] != os.geteuid():
+            raise PermissionError
+        connection.send(local_rank.encode())
+        return connection.detach()
+    finally:
+        connection.close()
 
 
 def _loaded(name: str) -> "Any":

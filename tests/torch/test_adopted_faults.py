@@ -76,7 +76,7 @@ def test_c10d_launch_keeps_its_ranks_and_fails_without_its_master(unchanged):
 @pytest.mark.parametrize("sent", [signal.SIGTERM, signal.SIGKILL], ids=lambda each: each.name)
 @pytest.mark.parametrize("victims", [(0,), (1,), (0, 1)], ids=str)
 def test_without_restarts_a_lost_agent_fails_all_and_no_worker_starts_twice(unchanged, form, sent, victims):
-    both = unchanged.running(form)
+    both = unchanged.running(form, "write_timeout=3")
     for each in victims:
         both[each].send_signal(sent)
     codes = [-9 if each in victims and sent == signal.SIGKILL else 1 for each in range(2)]
@@ -88,10 +88,10 @@ def test_without_restarts_a_lost_agent_fails_all_and_no_worker_starts_twice(unch
 @exhaustive
 @both_backends
 def test_with_restarts_a_lost_agent_is_replaced_but_the_master_is_not(unchanged, form):
-    master, other = unchanged.running(form, "restarts=3")
+    master, other = unchanged.running(form, adopt := "restarts=3,write_timeout=0")
     for number in (2, 3):
         other.kill()
-        other = unchanged.start(form, 1, "restarts=3", "await end")
+        other = unchanged.start(form, 1, adopt, "await end")
         master.until_ran(number)
         other.until_ran()
     master.process.terminate()
@@ -150,7 +150,7 @@ def test_final_save_outlasts_the_failure_of_another_node(unchanged, failing):
     assert both[failing].wait() == 1
     assert not both[1 - failing].ended_within(5)
     if failing:
-        next_launch = unchanged.start(STATIC, 1)
+        next_launch = unchanged.start(f"{STATIC} --rdzv_conf timeout=3", 1)
         assert (outcome([next_launch]), next_launch.said("adopted this")) == ("exit 1", [])
     unchanged.touch("end")
     assert outcome([both[1 - failing]]) == f"{1 - failing}/2 saved exit 1"
@@ -259,7 +259,7 @@ def test_member_of_one_node_binds_only_loopback(unchanged):
 
 @exhaustive
 def test_elastic_launch_grows_and_shrinks(unchanged):
-    form, adopt = C10D.replace("--nnodes 2", "--nnodes 1:2"), "restarts=1,last_call_timeout=0.1"
+    form, adopt = C10D.replace("--nnodes 2", "--nnodes 1:2"), "restarts=1,last_call_timeout=0.1,write_timeout=0"
     master = unchanged.start(form, 0, adopt, "await end; note $TORCHELASTIC_RESTART_COUNT")
     master.until_ran()
     assert outcome([unchanged.start(form, 1, "")]) == "exit 1", "an agent of c10d forms no second world"
@@ -364,7 +364,7 @@ def test_launch_runs_as_before_if_only_one_node_has_a_wrapper(unchanged):
 @pytest.mark.parametrize("saver", [0, 1])
 def test_save_after_sigterm_gets_no_second_signal_if_another_node_had_its_own_first(unchanged, saver):
     work = f"[ $RANK = {saver} ] && trap 'trap - TERM; note saving; await end; note saved; exit' TERM; note ready; await end"
-    both = unchanged.both(STATIC, work=work)
+    both = unchanged.both(STATIC, "write_timeout=0", work)
     for each in both:
         each.until_ran(2)
     both[1 - saver].process.terminate()
@@ -378,7 +378,7 @@ def test_save_after_sigterm_gets_no_second_signal_if_another_node_had_its_own_fi
 @exhaustive
 def test_only_a_repeated_ctrl_c_reaches_a_worker_that_is_already_being_stopped(unchanged):
     work = "[ $RANK = 0 ] && trap 'note stopping' TERM; note ready; await end"
-    both = master, other = unchanged.both(STATIC, "shutdown_timeout=1h", work)
+    both = master, other = unchanged.both(STATIC, "shutdown_timeout=1h,write_timeout=0", work)
     for each in both:
         each.until_ran(2)
     other.process.terminate()
@@ -393,7 +393,7 @@ def test_only_a_repeated_ctrl_c_reaches_a_worker_that_is_already_being_stopped(u
 @exhaustive
 def test_worker_that_survives_sigterm_gets_it_once_and_is_killed(unchanged):
     work = "[ $RANK = 0 ] && trap 'note stopping' TERM; note ready; await end"
-    both = master, other = unchanged.both(STATIC, "shutdown_timeout=3", work)
+    both = master, other = unchanged.both(STATIC, "shutdown_timeout=3,write_timeout=0", work)
     for each in both:
         each.until_ran(2)
     other.process.terminate()
@@ -405,10 +405,10 @@ def test_worker_that_survives_sigterm_gets_it_once_and_is_killed(unchanged):
 @exhaustive
 def test_sigterm_during_a_restart_gives_a_save_the_shutdown_timeout(unchanged):
     work = "[ $RANK = 1 ] && await ready && exit 1; trap 'trap - TERM; note saving; await end; note saved; exit' TERM; touch ready; await end"
-    master, _ = unchanged.both(STATIC, "restarts=1,shutdown_timeout=1h", work)
+    master, _ = unchanged.both(STATIC, "restarts=1,shutdown_timeout=1h,write_timeout=0", work)
     master.until_ran(2)
     master.process.terminate()
-    assert not master.ended_within(35), "a restart alone allows 30 seconds"
+    assert not master.ended_within(35)
     unchanged.touch("end")
     assert outcome([master]) == "0/2 saving saved exit 1"
 

@@ -1,22 +1,20 @@
 """The workers of a killed agent finish their save, as under torch, and no later round runs beside them."""
 
-import asyncio
 import os
 import signal
 import subprocess
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from raftkv._stops import shared_writes
 from raftkv._stops.reaper import WorkerProcesses, Workers
-from raftkv._stops.shared_writes import Report, SharedWrites
 from raftkv.client.jobs.attempts import process_identity
 from tests.embed.leftovers import until
 from tests.torch.adoption import C10D, STATIC, outcome
 
 exhaustive = pytest.mark.exhaustive
+LEAVES_A_CHILD = "sleep 999 >/dev/null 2>&1 & await end"
 SAVES = """
 import os, signal, sys, time
 signal.signal(signal.SIGINT, signal.SIG_IGN)
@@ -30,7 +28,8 @@ else:
                 file.write(bytes(4000))
                 time.sleep(0.1)
         open("saved", "w").close()
-    time.sleep(999)
+    import torch.distributed as dist
+    dist.init_process_group("gloo", "file://" + os.path.abspath(str(os.getpid())), rank=0, world_size=2)
 """
 GATHERS = """
 import os, sys, time, torch, torch.distributed as dist
@@ -70,25 +69,6 @@ def reapers(node):
             if job in file.read_bytes().partition(b"raftkv._stops.reaper")[2]:
                 found.append(int(file.parent.name))
     return found
-
-
-async def test_write_counts_after_the_end_of_the_orphans_and_again_after_a_silence(monkeypatch):
-    async def becomes(expected, report=b""):
-        async with asyncio.timeout(20):
-            while await shared.active() != expected:
-                writer.write(report)
-                await asyncio.sleep(0.001)
-
-    monkeypatch.setattr(shared_writes, "SILENCE_S", 0.05)
-    accepted = asyncio.Queue()
-    with closing(await asyncio.start_server(lambda _, writer: accepted.put_nowait(writer), "127.0.0.1", 0)) as server:
-        reaper = [server.sockets[0].getsockname()]
-        with closing(SharedWrites("launch", reaper)) as shared:
-            assert not await shared.active()
-            with closing(await accepted.get()) as writer:
-                for has_orphans in (True, False):
-                    await becomes(expected=True, report=Report(has_orphans, is_writing=True).line("launch"))
-                    await becomes(expected=False)
 
 
 def test_neither_a_zombie_nor_another_process_with_the_same_id_is_an_orphan():
@@ -131,14 +111,17 @@ def test_replacement_starts_after_the_save_and_the_end_of_an_orphan(nodes, form,
         return nodes.start(form, rank, adopt, work, program=program, **variables)
 
     master, lost = start(0), start(1, "save")
-    orphan = worker_of(lost)
+    orphan, peer = worker_of(lost), worker_of(master)
     lost.process.kill()
+    master.until_said("get no signal")
+    os.kill(peer, signal.SIGKILL)
     replacement = start(1)
-    replacement.until_said("waiting for another node")
-    if form == C10D:  # which limits the master's wait, so that the world forms during the save
-        until(lambda: lost.said("finished writing"), timeout_s=60)
-    assert not master.ended_within(6)
+    replacement.until_said("waiting for the workers of another node")
+    until(lambda: lost.said("get no signal, because a worker is writing"), timeout_s=60)
     nodes.touch("end")
+    if "--run-path" in program:
+        until(lambda: lost.said("cannot read"), timeout_s=60)
+        os.kill(orphan, signal.SIGKILL)
     assert [each.until_said(r"saved: (\w+)") for each in (master, replacement)] == ["True", "True"]
     assert not is_alive(orphan)
     assert outcome([master, replacement]) == "exit 0; exit 0"
@@ -156,7 +139,7 @@ def test_write_timeout_limits_the_wait_for_an_orphan(nodes):
 
 @exhaustive
 def test_orphan_lives_on_and_does_not_delay_the_failure_of_a_job_that_cannot_restart(nodes):
-    master, lost = nodes.both(STATIC, "restarts=1,join_timeout=20s", program="saves.py")
+    master, lost = nodes.both(STATIC, "restarts=1,join_timeout=20s,write_timeout=0", program="saves.py")
     orphan = worker_of(lost)
     assert len(reapers(master)) == 2
     lost.process.kill()
@@ -197,7 +180,7 @@ def test_save_keeps_the_peers_that_it_needs(nodes, adopt, count, saver, lost):
         os.kill(pid, signal.SIGCONT)
     nodes.touch("end")
     until(lambda: agents[saver].said("has saved"), timeout_s=20)
-    if count == 2:
+    if adopt == "1":
         assert agents[lost - 1].wait() == 1
 
 
@@ -208,10 +191,10 @@ def test_save_of_an_orphan_keeps_its_peer_through_a_suspension_of_the_job(nodes)
     master, lost = nodes.both(STATIC, program="gathers.py 1")
     others = [worker_of(master), worker_of(lost), *reapers(master), *nodes.members()]
     lost.process.kill()
-    master.until_said("finished writing on another node")
+    master.until_said("get no signal")
     for pid in (master.pid, *others):
         os.kill(pid, signal.SIGSTOP)
-    assert not master.ended_within(shared_writes.SILENCE_S + 3)
+    assert not master.ended_within(10)
     os.kill(master.pid, signal.SIGCONT)
     assert not master.ended_within(1)
     for pid in others:
@@ -234,3 +217,21 @@ def test_reaper_does_not_hold_up_the_next_launch_at_its_port(nodes):
     until(lambda: not any(map(is_alive, old)), timeout_s=60)
     nodes.touch("fail")
     assert (outcome(second), is_alive(orphan)) == ("0/2 0/2 exit 0; 1/2 1/2 exit 0", True)
+
+
+@exhaustive
+@pytest.mark.parametrize("adopt", ["", "1"], ids=["torch", "adopted"])
+def test_output_of_killed_agents_ends_with_their_workers_although_those_leave_a_child(nodes, adopt):
+    both = nodes.running(STATIC, adopt, LEAVES_A_CHILD)
+    for each in both:
+        each.process.kill()
+    nodes.touch("end")
+
+    def writers():
+        found = set()
+        for link in Path("/proc").glob("[0-9]*/fd/[12]"):
+            with suppress(OSError):
+                found.add(link.readlink())
+        return found & {each.log for each in both}
+
+    until(lambda: not writers(), timeout_s=30)

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv.client import BlockingClient
+from raftkv.client.jobs.observers import Observers, Raised
 from raftkv.torch._launch import failures
-from raftkv.torch._launch.observers import Observers, Raised
 from tests.campaigns import campaign
 from tests.harness.namespaces import needs_namespaces
 from tests.torch.agents import wait_until
@@ -53,7 +53,7 @@ def last_line(launcher):
     ],
 )
 def test_last_line_on_every_node_names_the_first_cause(on, fault, afterwards, cause):
-    for launcher in start(on, WITH_GROUP.format(fault=fault, afterwards=afterwards), ours="shutdown_timeout=1"):
+    for launcher in start(on, WITH_GROUP.format(fault=fault, afterwards=afterwards), ours="write_timeout=1"):
         line = last_line(launcher)
         assert line.startswith("raftkv: first cause: ")
         assert "rank 1 on 127.0.0.2" in line

@@ -176,7 +176,9 @@ def test_agents_that_have_lost_their_quorum_end_after_their_workers(hosts):
         "print(f\"world of {os.environ['WORLD_SIZE']}.\")\n"
         "while not os.path.exists('finish'): time.sleep(0.1)\n"
     )
-    agents = {host: hosts.agent(host, (1, 2, 3), nodes="2:4", program=program) for host in (1, 2, 3, 4)}
+    agents = {
+        host: hosts.agent(host, (1, 2, 3), nodes="2:4", program=program, conf="write_timeout=0,") for host in (1, 2, 3, 4)
+    }
     for host, size in ((1, 4), (2, 3)):
         hosts.until(lambda size=size: all(steps(each, "world of")[-1:] == [size] for each in agents.values()))
         agents.pop(host).send_signal(signal.SIGKILL)
@@ -215,13 +217,6 @@ def test_adoption_names_a_blocked_port_and_works_at_an_open_one(hosts):
             assert each.wait_for_end(PATIENCE_S) == 0
             assert re.search(f'(?s){line}.*"total": 3', each.log.read_text())
             assert "ephemeral ports" not in each.log.read_text()
-
-
-def test_adoption_warns_of_blocked_ephemeral_ports_before_the_workers_start(hosts):
-    hosts.block(2, "32768-60999")
-    for each in [hosts.adopted(host, "10.0.0.1", "port=29600", ("--no-python", "echo", "worker")) for host in (1, 2)]:
-        assert each.wait_for_end(PATIENCE_S) == 0
-        assert re.search(r"(?s)adopted this.*is unreachable.*Open the ephemeral ports.*\nworker\n", each.log.read_text())
 
 
 def test_three_hosts_with_separate_homes_all_learn_that_their_secrets_differ(hosts):

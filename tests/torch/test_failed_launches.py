@@ -144,7 +144,7 @@ def test_firewall_between_the_nodes(site):
     assert "cannot connect to" in site.raftkv("job", "show", "job")
 
 
-@pytest.mark.parametrize("conf", ["", "health_check=network"])
+@pytest.mark.parametrize("conf", ["", "health_check=network,write_timeout=0"])
 def test_one_bad_node_is_named_and_only_the_health_check_excludes_it(site, conf):
     site.drop_packets(2, 1, 3)
     first, bad, third = site.launch([1, 2, 3], script=IDLE, nodes="2:3", conf=conf)

@@ -14,14 +14,14 @@ import pytest
 import torch
 
 from raftkv.client import BlockingClient
+from raftkv.client.jobs.observers import Observation, Observers, Raised
 from raftkv.client.jobs.options import Options
+from raftkv.client.jobs.tracks import Track
 from raftkv.clock import unix_time
 from raftkv.observer.sitecustomize import RECORDER, STACK
 from raftkv.pb import rendezvous as pb
 from raftkv.torch._launch.failures import WorkerDiagnosis
-from raftkv.torch._launch.observers import Observation, Observers, Raised
 from raftkv.torch._launch.readings import CollectiveReader, Stillness
-from raftkv.torch._launch.tracks import Track
 from tests.campaigns import campaign
 from tests.torch.agents import wait_until
 from tests.torch.launches import AT_IMPORT

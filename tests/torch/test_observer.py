@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.client.jobs.observers import Observers
+from raftkv.client.jobs.samples import Samples
 from raftkv.observer import activities
 from raftkv.observer.collectives import Collectives
-from raftkv.torch._launch.observers import Observers
-from raftkv.torch._launch.samples import Samples
 from tests.campaigns import campaign
 
 BACKWARD = "/lib/torch/autograd/graph.py"

@@ -100,7 +100,11 @@ def test_two_runs_that_start_at_once_each_get_their_own_world(on):
 
 @pytest.mark.parametrize(("restarts", "outcome"), [(0, "0/2 exit 75; 1/2 exit 75"), (1, "0/2 0/2 exit 0; 1/2 1/2 exit 0")])
 def test_workers_start_again_after_a_suspension_only_with_restarts(on, restarts, outcome):
-    options = {"options": f"--nnodes=2 --max-restarts={restarts}", "work": "if once; then await never; fi", "ours": "ttl=3"}
+    options = {
+        "options": f"--nnodes=2 --max-restarts={restarts}",
+        "work": "if once; then await never; fi",
+        "ours": "ttl=3,write_timeout=0",
+    }
     _, suspended = (on.start(node, **options) for node in "ab")
     wait_until(lambda: len(list(on.folder.glob("*.once"))) == 2, suspended)
     os.kill(suspended.pid, signal.SIGSTOP)

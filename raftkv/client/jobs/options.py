@@ -168,6 +168,7 @@ TORCHRUN_OPTIONS: Mapping[str, Option] = {
     "disconnect_grace": Option(SECONDS, "time until a node is dead after its connection broke", "500ms"),
     "notice_signals": Option(TEXT, "[signals](../training/schedulers.md#signals) treated as preemption notices, besides SIGTERM", unset="`SIGUSR1`"),
     "shutdown_timeout": Option(SECONDS, "how long the workers have to save after a signal", unset="torchrun's, 30 seconds"),
+    "write_timeout": Option(SECONDS, "how long workers that may be saving [continue after their round has ended](stopping.md)", unset="no limit, unless torch would stop them"),
     "success_delay": Option(SECONDS, "how long an agent [waits for a signal](../training/schedulers.md#schedulers-that-signal-every-process) after its workers have exited with 0", "1s"),
     "outcome_file": Option(TEXT, "a shared file in which agents record [the job's outcome](../training/schedulers.md#exit-codes)"),
     "stay_timeout": Option(SECONDS, "how long a [survivor](../training/survivors.md#workers-that-stay) has to offer its state after its world ends", "30s"),
@@ -199,7 +200,6 @@ ADOPT_OPTIONS: Mapping[str, Option] = {
     "restarts": Option(NUMBER, "how often each agent restarts failed workers", unset="`--max-restarts`"),
     "job": Option(TEXT, "the job's name, by which a later launch [finds its checkpoints](../training/adopt.md#resume-in-the-next-launch)", unset="a new name"),
     "port": Option(_number(65534), "the member's port on the master; 0: any free one", "0"),
-    "write_timeout": Option(SECONDS, "how long an agent waits for workers that are writing a file before it stops them", unset="[depends on the event](adoption.md#stopping-workers)"),
 }
 """Only for RAFTKV_ADOPT."""
 # fmt: on

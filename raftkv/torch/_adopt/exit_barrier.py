@@ -1,4 +1,4 @@
-"""If the only member is down, as on a full disk, a job still succeeds by torch's rule: all agents meet in the workers' store."""
+"""If the only member is down, as on a full disk, a job still succeeds by torch's rule: all agents meet at the command's port."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -6,12 +6,12 @@ from datetime import timedelta
 from typing import Any
 
 from torch.distributed import TCPStore
-from torch.distributed.elastic.rendezvous import RendezvousStoreInfo
 
 from raftkv.client import Client, Participant
 from raftkv.log_line import log_line
 
-FINISHED = "raftkv/adopt/finished"
+FINISHED = "raftkv/adopt/finished/"
+"""With the round's token, because the store of c10d outlasts a round."""
 PROBE_S = 5.0
 POLL_S = 0.25
 FAREWELL_S = 3.0
@@ -19,7 +19,7 @@ FAREWELL_S = 3.0
 
 
 async def outcome_or_barrier(
-    finishing: Coroutine[Any, Any, bool], client: Client, node: Participant, store: RendezvousStoreInfo
+    finishing: Coroutine[Any, Any, bool], client: Client, node: Participant, store: tuple[str, int]
 ) -> bool:
     """Returns the result of `finishing`, or True if all agents pass the barrier first."""
     loop = asyncio.get_running_loop()
@@ -37,16 +37,18 @@ async def outcome_or_barrier(
         await asyncio.gather(outcome, barrier, return_exceptions=True)
 
 
-async def _pass_barrier(client: Client, node: Participant, address: RendezvousStoreInfo) -> bool:
+async def _pass_barrier(client: Client, node: Participant, address: tuple[str, int]) -> bool:
     while True:
         await asyncio.sleep(PROBE_S)
         if not await client.healthy(timeout=PROBE_S):
             break
     if node.status is None or node.round is None or node.status.HasField("preemption"):  # its workers may only have stopped
         return False
-    store = await asyncio.to_thread(TCPStore, address.master_addr, address.master_port, timeout=timedelta(seconds=PROBE_S))
-    finished = await asyncio.to_thread(store.add, FINISHED, 1)
+    host, port = address
+    store = await asyncio.to_thread(TCPStore, host, port, timeout=timedelta(seconds=PROBE_S))
+    key = f"{FINISHED}{node.round.token}"
+    finished = await asyncio.to_thread(store.add, key, 1)
     while finished < node.round.world_size:
         await asyncio.sleep(POLL_S)
-        finished = await asyncio.to_thread(store.add, FINISHED, 0)
+        finished = await asyncio.to_thread(store.add, key, 0)
     return True

@@ -3,7 +3,6 @@
 event                            that backend                            here
 workers start                    they get a replicated store             torch's own, a new one in each round, on rank 0
 a round ends                     the next one forms                      without restarts, the job fails
-another node's worker fails it   the workers have shutdown_timeout       they go on, as under torch
 the job pauses                   exit code 75                            exit code 1
 an agent is killed               so are its workers                      they go on until another world forms
 the master ends                  -                                       the other agents fail
@@ -14,9 +13,8 @@ import asyncio
 import math
 import os
 import shlex
-import signal
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Any, NoReturn
@@ -27,13 +25,11 @@ from torch.distributed.elastic.rendezvous import (
     RendezvousError,
     RendezvousInfo,
     RendezvousParameters,
-    RendezvousStateError,
     RendezvousStoreInfo,
 )
 
 from raftkv._adoption import ADOPT
 from raftkv._stops.reaper import Reaper, ReaperOptions
-from raftkv._stops.shared_writes import SharedWrites
 from raftkv.client import Client, Round
 from raftkv.client.environment import Access, secret_files
 from raftkv.client.jobs.admission import SCHEDULER_JOB
@@ -53,27 +49,24 @@ from raftkv.round_end.record import FAILURES
 from raftkv.torch._adopt.exit_barrier import outcome_or_barrier
 from raftkv.torch._adopt.handshake import POLL_S, Adoption, Declined, Handshake, serve_store
 from raftkv.torch._adopt.launch import Launch
-from raftkv.torch._adopt.master import REACH_S, master_ended
-from raftkv.torch._adopt.reaper_addresses import AGENTS, ReaperAddresses
-from raftkv.torch._adopt.stops import BEFORE_END_S, BEFORE_RESTART_S, stop_workers, wait_for_files
-from raftkv.torch._adopt.write_limit import MASTER, WriteLimit
-from raftkv.torch._adopt.writers import Writers
-from raftkv.torch._launch.agent import CLOCK, State
+from raftkv.torch._adopt.master import REACH_S, master_ended, print_rounds
+from raftkv.torch._adopt.node_ranks import RankGate
 from raftkv.torch._launch.exits import Exits, Outcome
 from raftkv.torch._launch.handler import RaftkvRendezvous
 from raftkv.torch._launch.identity import submission_for_workers
 from raftkv.torch._launch.launcher import calling_agent, calling_config, starts_python, without_traceback
 from raftkv.torch._launch.ranks import ExchangeStore
+from raftkv.torch._launch.stop_events import CLOSED_BY_AGENT, StopEvents
 from raftkv.torch._libraries import TORCH
 from raftkv.torch.store import Store
 
 STORE_ADDRESS = "raftkv/adopt/store"
+AGENTS = "/raftkv/adopt/agents/"
+"""A key for each agent, on its lease."""
 LINGER_S = 5.0
 """Seconds for which the master's member stays up after a failure. A scheduler may wait for this agent's exit to end the other nodes."""
 LINGER_AFTER_SUCCESS_S = 300.0
-"""The same after a success or during a planned stop: the timeout of torch's exit barrier."""
-AGENTS_SKEW_S = 0.5
-"""By which another agent may learn earlier that a round has ended."""
+"""The same after the success of its own workers, or during a planned stop: the timeout of torch's exit barrier."""
 _ELASTIC = "torch.distributed.elastic"
 PRIVATE_NAMES = (
     f"{_ELASTIC}.rendezvous.utils:_matches_machine_hostname",
@@ -127,7 +120,9 @@ class AdoptedRendezvous(RaftkvRendezvous):
         self._launch = launch = handshake.launch
         super().__init__(launch.on_raftkv(adoption.job, adoption.access.endpoints, adoption.slot), adoption.access)
         self._exits = Exits(self._options, launch.requeue_code)
+        self._signals.withhold_unchosen()
         self._diagnosis.has_master_addr = True
+        self._diagnosis.keeps_history = False
         self._membership.preloading.kills_orphans = False
         self._handshake = handshake
         self._cluster = adoption.cluster
@@ -135,14 +130,12 @@ class AdoptedRendezvous(RaftkvRendezvous):
         """On rank 0 of c10d. Under the static backend, the workers use that of the handshake."""
         self._store_address = RendezvousStoreInfo("", 0)
         self._reaper: Reaper | None = None
-        self._reapers = ReaperAddresses(handshake, adoption.access)
         self._restart_count = 0
-        self._has_announced_failure = False
-        self._master_has_ended = False
         self._watching: asyncio.Task[None] | None = None
         self._resources = resources.pop_all()
         self._resources.callback(_restore_variables, dict(os.environ))
         if handshake.is_master:
+            self._resources.callback(lambda: run_on_loop(print_rounds(adoption.access, adoption.job)))
             self._resources.callback(lambda: run_on_loop(self._wait_for_other_agents()))
         os.environ.pop(ADOPT, None)
         # A wrapper may start a profiler on only some ranks, which would then disagree on whether they are workers.
@@ -161,7 +154,6 @@ class AdoptedRendezvous(RaftkvRendezvous):
     def next_rendezvous(self) -> RendezvousInfo:
         if self._hooks is None and (agent := calling_agent()) is not None:
             self._set_restarts(agent)
-            self._protect_stops(agent)
             if self._launch.max_nodes > 1:
                 self._reaper = self._attach_reaper(agent)
         if self._reaper is not None and not self._membership.has_left:
@@ -175,7 +167,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
         return RendezvousInfo(joined.store, joined.rank, joined.world_size, self._store_address)
 
     def num_nodes_waiting(self) -> int:
-        if self._master_has_ended and not (self._launch.is_static and self._lets_workers_finish()):
+        if self._stop_events.master_has_ended:
             return 1
         return super().num_nodes_waiting()
 
@@ -200,72 +192,28 @@ class AdoptedRendezvous(RaftkvRendezvous):
 
     def _attach_reaper(self, agent: Any) -> Reaper:
         options, start = self._launch.options, agent._start_workers
+        self._diagnosis.observe_workers()
         limit_s = math.inf if options["write_timeout"] is None else options["write_timeout"]
         reaper = Reaper(
             self._membership.access,
             ReaperOptions(self._cluster, self._job, options["ttl"], options["disconnect_grace"], limit_s),
+            self._diagnosis.workers.observers,
         )
         self._resources.callback(reaper.close)
 
         def start_watched(group: Any) -> Any:
             pids, world = start(group), self._membership.joined().value.participant.round
             if world is not None and self._hooks is not None:
-                reaper.watch(world.token, pids.values(), self._hooks._shutdown_timeout_s, self._reapers.all)
+                reaper.watch(world.token, [pids[each] for each in sorted(pids)], self._hooks._shutdown_timeout_s)
             return pids
 
         agent._start_workers = start_watched
         return reaper
 
-    def _protect_stops(self, agent: Any) -> None:
-        stop = agent._stop_workers
-
-        def stop_undisturbed(*args: Any, **options: Any) -> None:
-            if self._hooks is not None and not self._membership.joined().value.node.cut_off:  # those workers must not save
-                self._stop_after_writes(agent._pcontext, self._hooks._shutdown_timeout_s)
-            stop(*args, **options)
-
-        agent._stop_workers = stop_undisturbed
-
-    def _stop_after_writes(self, workers: Any, timeout_s: float) -> None:
-        world = self._membership.joined().value.participant.round
-        has_node_left = self._master_has_ended or self._has_node_left()
-        restarts = self._launch.restarts and not self._master_has_ended and not self.is_closed()
-        min_s = BEFORE_RESTART_S if restarts else BEFORE_END_S
-        # After this, a worker may fail only because a third agent has stopped its peer.
-        signals_at = math.inf if world is not None and world.world_size <= 2 else CLOCK.now() + min_s - AGENTS_SKEW_S
-        has_failed = False
-
-        def running() -> Mapping[int, int]:
-            nonlocal has_failed
-            pids = self._diagnosis.running()
-            has_failed |= CLOCK.now() < signals_at and any(self._diagnosis.workers.exit_codes().values())
-            return pids
-
-        def limit_s() -> float:
-            return self._write_limit.seconds(has_failed=has_failed, master_has_ended=self._master_has_ended)
-
-        if restarts and running():  # they may save on SIGTERM
-            self._writers.announce()
-        with closing(self._shared_writes()) as shared:
-            wait_for_files(running, min_s, timeout_s, limit_s, self._writers.announce, shared=shared)
-        if restarts and has_failed:
-            self._write_limit.record_failure()
-        stop_workers(workers, running, timeout_s, has_node_left=has_node_left)
-        self._writers.withdraw()  # torch's wait for a killed process has no limit
-        workers.close(signal.SIGKILL)
-
-    def _shared_writes(self) -> SharedWrites:
-        """After a worker's failure, no collective can complete."""
-        kind = pb.End.DIED if self._master_has_ended else end_of(self._membership.status or pb.JobStatus()).kind
-        return SharedWrites(self._cluster, [] if kind in FAILURES else self._reapers.all, has_lost_agent=kind == pb.End.DIED)
-
     @cached_property
-    def _writers(self) -> Writers:
-        return Writers(self._membership.joined().value)
-
-    @cached_property
-    def _write_limit(self) -> WriteLimit:
-        return WriteLimit(self._membership.joined().value, self._launch)
+    def _stop_events(self) -> StopEvents:
+        restarts = None if self._launch.is_static else self._launch.restarts_of_command
+        return StopEvents(restarts=restarts, has_standstill_timeout=bool(self._options["standstill_timeout"]), is_adopted=True)
 
     def _has_node_left(self) -> bool:
         """Whether that has ended the round, or the job was closed without a failed worker, as `_fail_job` does."""
@@ -288,17 +236,12 @@ class AdoptedRendezvous(RaftkvRendezvous):
                 self._end()
         try:
             agent.run(self._register(agent.value.client, agent.value.participant))
-            with self._writers.extending_join_timeout():
-                return super()._next_round()
+            return super()._next_round()
         except ClientClosedError:
             self._end()
 
     def _prepare_round(self, store: Store, world: Round, participant: Participant) -> bool:
         """All earlier workers have ended by now, so none can write to the new store."""
-        if self._launch.is_static and world.rank != self._launch.node_rank:
-            raise without_traceback(RendezvousStateError("two nodes have the same --node-rank: give each its own"))
-        if world.number > 1 and not self._membership.joined().run(self._writers.wait(world)):
-            return False
         if world.rank == 0:
             store.set(STORE_ADDRESS, self._serve_workers(world))
         try:
@@ -307,8 +250,6 @@ class AdoptedRendezvous(RaftkvRendezvous):
             return False
         self._store_address = RendezvousStoreInfo(host, int(port))
         self._restart_count = world.number - 1
-        self._write_limit.begin_round()
-        run_on_loop(self._reapers.read(self._membership.joined().value.client, participant.node))
         return super()._prepare_round(store, world, participant)
 
     def _workers_environment(self, world: Round) -> dict[str, str]:
@@ -325,30 +266,11 @@ class AdoptedRendezvous(RaftkvRendezvous):
         assert self._handshake.store is not None
         return f"{self._launch.host}:{self._handshake.store.port}"
 
-    def _lets_workers_finish(self) -> bool:
-        """They may be in their final save. A lost agent ends them."""
-        status, hooks = self._membership.status, self._hooks
-        if hooks is None or hooks.state is not State.RUNNING or status is None or status.outcome != pb.FAILED:
-            return False
-        participant = self._membership.joined().value.participant
-        is_of_this_round = participant.round is not None and participant.round.number == status.round
-        end = end_of(status)
-        if status.exit_code or end.kind not in FAILURES or not is_of_this_round:
-            return False
-        has_timed_out = self._options["standstill_timeout"] and (end.wait or end.gave_up)
-        if has_timed_out or self._options["shutdown_timeout"] is not None:
-            return super()._lets_workers_finish()
-        if not self._has_announced_failure:
-            self._has_announced_failure = True
-            log_line(f"{printable(status.reason)}. The workers of this node may still finish")
-            self._diagnosis.examine(participant)
-        return True
-
     # --- the end
 
     async def _wait_for_outcome(self, node: NodeAgent) -> bool:
         client = self._membership.joined().value.client
-        return await outcome_or_barrier(super()._wait_for_outcome(node), client, node.participant, self._store_address)
+        return await outcome_or_barrier(super()._wait_for_outcome(node), client, node.participant, self._handshake.address)
 
     def _finish(self, node: NodeAgent) -> bool:
         if not self.is_closed():
@@ -367,7 +289,7 @@ class AdoptedRendezvous(RaftkvRendezvous):
             self._exits.exit(outcome, f"raftkv: job {job} has succeeded without this node")
         if self.is_closed() or self._membership.has_left:
             text = f"job {job} has ended: {status.reason}"
-        elif self._master_has_ended:
+        elif self._stop_events.master_has_ended:
             text = f"job {job} has lost its master at {self._launch.host}, without which it cannot continue"
         else:
             text = f"{status.reason or 'the round has ended'}. Restarts are off: to allow them, add restarts=N to {ADOPT}"
@@ -382,28 +304,28 @@ class AdoptedRendezvous(RaftkvRendezvous):
         channel = channel_of(participant)
         channel.leave_timeout_s = DEFAULT_TTL_S
         if self._watching is None and not self._handshake.is_master:
+            if self._handshake.rank is not None:
+                channel.admission = RankGate(self._handshake.rank, client, channel.join, channel.admission)
             self._watching = task = asyncio.get_running_loop().create_task(
                 self._watch_master(client, participant), name="watch of the master"
             )
             self._resources.callback(lambda: task.get_loop().call_soon_threadsafe(task.cancel))
-        reaper = self._reapers.own(0 if self._reaper is None else self._reaper.port)
         with suppress(RaftKVError):
-            await client.put(AGENTS + participant.node, reaper, lease=channel.lease_id, timeout=REACH_S)
-            if self._handshake.is_master:
-                await client.put(MASTER, participant.node, timeout=REACH_S)
+            await client.put(AGENTS + participant.node, "", lease=channel.lease_id, timeout=REACH_S)
 
     async def _watch_master(self, client: Client, participant: Participant) -> None:
         """Ends all waits for the member when the master has ended."""
         member = parse_endpoint(self._membership.access.endpoints, tls=False)
         await master_ended(self._launch.host, self._launch.port, member.port, self._options["ttl"])
-        self._master_has_ended = True
+        self._stop_events.master_has_ended = True
         channel_of(participant).opened_status_watch().failed(ClientClosedError())
         await client.close()
 
     async def _wait_for_other_agents(self) -> None:
         """They need the member to learn the outcome, and to complete a save."""
         last, access = self._membership.status or pb.JobStatus(), self._membership.access
-        is_orderly = last.outcome == pb.SUCCEEDED or last.preemption.stopping
+        has_finished = self._hooks is not None and self._hooks.has_finished
+        is_orderly = last.outcome == pb.SUCCEEDED or last.preemption.stopping or has_finished
         with suppress(RaftKVError, TimeoutError):
             async with asyncio.timeout(LINGER_AFTER_SUCCESS_S if is_orderly else LINGER_S):
                 async with Client(access.endpoints, tls=access.tls) as client:
@@ -418,7 +340,7 @@ async def _fail_job(client: Client, participant: Participant, reason: str) -> No
     """Otherwise the error with which this agent ends would count as the cause."""
     with suppress(RaftKVError, TimeoutError):
         async with asyncio.timeout(REACH_S):
-            await client.rendezvous(participant.job).close(reason, outcome=pb.FAILED)
+            await client.rendezvous(participant.job).close(CLOSED_BY_AGENT + reason, outcome=pb.FAILED)
             await participant.until(lambda status: status.phase == pb.CLOSED)
 
 

@@ -5,8 +5,8 @@
     a worker fails              SIGTERM to the others, which is a       the round ends first
                                 notice to them
     with a fatal exit code      restarts the workers                    the job fails, and all nodes stop their workers
-    a round ends                stops all workers                       waits for survivors that save, and keeps those that stay
-    another node fails the job  the workers go on                       they have shutdown_timeout to end by themselves
+    a round ends elsewhere      the workers go on until a node joins    waits for survivors that save, keeps those that stay, and
+                                                                        stops the others by the rule of stops.py
     a signal of signals.py      signals the workers' process groups,    a notice through the cluster, if the workers answer notices;
                                 which kills their DataLoaders           while the cluster is away, a signal to each worker alone
     SIGKILL                     the workers live on                     the kernel kills them
@@ -19,6 +19,7 @@ tests/torch/test_job_life.py fails if torch renames what is used here; `make tes
 
 import asyncio
 import fcntl
+import math
 import os
 import signal
 import socket
@@ -27,14 +28,14 @@ import threading
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from enum import Enum, auto
-from types import FrameType
 from typing import Any
 
 from torch.distributed.elastic.agent.server.api import RunResult, WorkerState
-from torch.distributed.elastic.multiprocessing import api as processes
 from torch.distributed.elastic.multiprocessing.api import SignalException, _terminate_process_handler
 from torch.distributed.elastic.multiprocessing.errors import ProcessFailure
 
+from raftkv._adoption import ADOPT
+from raftkv._stops.open_files import wait_for_exit
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.participant import channel_of
 from raftkv.client.jobs.preemption import SHUTDOWN_TIMEOUT
@@ -46,11 +47,11 @@ from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.preloaded.server import worker_behind
 from raftkv.round_end.compat import end_of
-from raftkv.round_end.record import FAILURES
 from raftkv.torch._launch.diagnosis import Diagnosis
 from raftkv.torch._launch.failures import POLL_S, WorkerFailure
 from raftkv.torch._launch.kept_workers import KeptWorkers
-from raftkv.torch._launch.signals import NoticeSignals
+from raftkv.torch._launch.signals import NoticeSignals, signals_deferred
+from raftkv.torch._launch.stops import Stops, terminate
 
 REPORT_S = 30
 """How long an agent tries to report an event. If it ends after that, its lease expires."""
@@ -67,38 +68,6 @@ EXITING_S = 10.0
 because it has closed its connections.
 """
 CLOCK = SystemClock()
-
-
-@contextmanager
-def signals_deferred() -> Iterator[None]:
-    """Delays torch's SignalException until the end of the block. During a start it would leave workers that no agent knows.
-
-    torch installs its handler again at each start, so its name is replaced, too. A signal mask would be inherited by the workers.
-    """
-    if threading.current_thread() is not threading.main_thread():
-        yield
-        return
-    agent = os.getpid()
-    received: list[int] = []
-
-    def defer(number: int, frame: FrameType | None) -> None:
-        if os.getpid() != agent:  # a forked worker
-            _terminate_process_handler(number, frame)
-        received.append(number)
-
-    def replace(old: Any, new: Any) -> None:
-        processes._terminate_process_handler = new
-        for number in signal.valid_signals():
-            if signal.getsignal(number) is old:
-                signal.signal(number, new)
-
-    replace(_terminate_process_handler, defer)
-    try:
-        yield
-    finally:
-        replace(defer, _terminate_process_handler)
-        if received:
-            _terminate_process_handler(received[0], None)
 
 
 @contextmanager
@@ -162,7 +131,7 @@ class AgentHooks:
     ) -> None:
         """`after_signal` is called when a signal ends the agent and its workers have ended.
 
-        `shutdown_timeout_s`: how long the workers have after such a signal; None: as torch decides.
+        `shutdown_timeout_s`: how long the workers have after any signal; None: as torch decides.
         `finish` reports that all workers have exited with 0, and returns whether the job has succeeded.
         `leave` is called before that if they have stopped and still have to exit, so that the next world need not wait.
         """
@@ -188,8 +157,7 @@ class AgentHooks:
         self._news.acquire()
         self._node: NodeAgent | None = None
         """Set from the first round on."""
-        self._finish_by: float | None = None
-        """After another node has failed the job: when the workers are stopped."""
+        self._stops: Stops | None = None
         self._kept = KeptWorkers(diagnosis.workers.observers) if sys.platform == "linux" else None
         self.kills_orphans = True
         """Whether the workers are killed if this agent is."""
@@ -197,6 +165,8 @@ class AgentHooks:
         """By process id."""
         self.failure: WorkerFailure | None = None
         """The first failure of this node's workers in their round."""
+        self.has_finished = False
+        """Whether all of them have exited with 0, and neither they nor the agent have had a signal."""
         self._start, agent._start_workers = agent._start_workers, self._start_workers
         self._monitor, agent._monitor_workers = agent._monitor_workers, self._monitor_workers
         self._stop_group, agent._stop_workers = agent._stop_workers, self._stop_workers
@@ -217,30 +187,13 @@ class AgentHooks:
         """Handles SIGTERM before the first workers start, which torch does not."""
         signal.signal(signal.SIGTERM, _terminate_process_handler)
 
-    def begin_round(self, node: NodeAgent) -> None:
+    def begin_round(self, node: NodeAgent, stops: Stops) -> None:
         """The agent is about to start workers."""
         self.state = State.STARTING
-        self.failure = self._finish_by = None
+        self.failure, self.has_finished = None, False
         if self._node is None:
-            self._node = node
+            self._node, self._stops = node, stops
             node.participant.observe(self._on_status)
-
-    def lets_workers_finish(self) -> bool:
-        """Whether the workers go on although another node has failed the job. They may be in their final save, and no round waits."""
-        if self._node is None or self.state is not State.RUNNING:
-            return False
-        status, world = self._node.participant.status, self._node.participant.round
-        if status is None or world is None or status.outcome != pb.FAILED or status.exit_code:
-            return False
-        if self._finish_by is None:  # a corrected reason does not shorten their time
-            end = end_of(status)
-            if status.round != world.number or FAILURES.isdisjoint({end.kind, end.consequence.kind}):
-                return False
-            self._finish_by = CLOCK.now() + self._shutdown_timeout_s
-            limit = f"shutdown_timeout={self._shutdown_timeout_s:g} s"
-            log_line(f"{printable(status.reason)}. The workers of this node have {limit} to end")
-            self._examine_workers()
-        return CLOCK.now() < self._finish_by
 
     def _examine_workers(self) -> None:
         """After a failure on another node, whose cause may be here."""
@@ -279,13 +232,11 @@ class AgentHooks:
             self._lifelines |= {pid: Lifeline(pid) for pid in pids.values() if pid not in self._lifelines}
         close = workers.close
 
-        def report_and_close(death_sig: signal.Signals | None = None, timeout: float = SHUTDOWN_TIMEOUT_S) -> None:
+        def report_and_close(death_sig: signal.Signals | None = None, timeout: float = 0) -> None:  # noqa: ARG001 (torch's)
             if are_programs and workers._failures:
                 self._report_exits(workers._failures)
                 self._hand_over()
-            if isinstance(sys.exception(), SignalException) or self.state in {State.NOTIFIED, State.SIGNALLED}:
-                timeout = self._shutdown_timeout_s
-            close(death_sig, timeout)
+            close(death_sig, self._shutdown_timeout_s)
 
         workers.close = report_and_close
         return pids
@@ -298,9 +249,9 @@ class AgentHooks:
             if self._node is not None and self.state not in {*_ENDED, State.SIGNALLED}:
                 self._diagnosis.report_readings(self._node.participant, failure)
 
-    def _report_fatal_exit(self) -> None:
+    def _report_fatal_exit(self, *further_states: State) -> None:
         """Fails the job if a worker exits with a fatal code. What a worker does after a signal of its agent does not count."""
-        if not self._fatal_codes or self._node is None or self.state not in {State.RUNNING, State.NOTIFIED}:
+        if not self._fatal_codes or self._node is None or self.state not in {State.RUNNING, State.NOTIFIED, *further_states}:
             return
         if self.failure is not None and self.failure.fatal_code:
             return
@@ -340,6 +291,8 @@ class AgentHooks:
         self._pause(self._monitor_interval_s)
         with _signal_unmasked():
             result = self._monitor(group)
+            if result.state == WorkerState.HEALTHY and self._has_failed_elsewhere() and not self._end_workers():
+                result = self._monitor(group)  # torch reports their own end as usual
         if result.failures:
             failed = result.failures
             self._report_exits(
@@ -354,12 +307,19 @@ class AgentHooks:
             result = self._end_standstill(group) or result
         if result.state != WorkerState.SUCCEEDED or self._node is None or self.state in _ENDED:
             return result
-        self.state = State.EXITED
+        self.state, self.has_finished = State.EXITED, True
         self._agent._in_exit_barrier = True  # for torch's health check
         if self._finish(self._node):
             self.state = State.SUCCEEDED
         self._agent._in_exit_barrier = False
         return result if self.state is State.SUCCEEDED else RunResult(state=WorkerState.HEALTHY)
+
+    def _has_failed_elsewhere(self) -> bool:
+        status = None if self._node is None else self._node.participant.status
+        if self.state is not State.RUNNING or status is None or status.outcome != pb.FAILED:
+            return False
+        log_line(printable(status.reason))  # the workers may go on for long
+        return True
 
     def _end_standstill(self, group: Any) -> RunResult | None:
         """After standstill_timeout, reports a waiting worker as timed out. torch then uses up a restart, or fails the job."""
@@ -409,20 +369,41 @@ class AgentHooks:
 
     def _stop_workers(self, *args: Any, **options: Any) -> None:
         """Called between two worlds. When the agent ends, torch calls `_shutdown` alone."""
-        self._report_fatal_exit()
-        self._examine_workers()
-        self._hand_over()
+        self._end_workers()
         self.state = State.RESTARTING
         self._stop_group(*args, **options)
+
+    def _end_workers(self) -> bool:
+        """Returns whether it has signalled them. It leaves those that must not save to `_shutdown`."""
+        self._report_fatal_exit()
+        self._examine_workers()
+        workers, running = getattr(self._agent, "_pcontext", None), self._diagnosis.running
+        if self._node is None or self._stops is None or workers is None or self._node.cut_off or not running():
+            self._hand_over()
+            return False
+        with self._stops.stopping():
+            self._hand_over()
+            self._stops.wait(self._diagnosis.workers, running, has_failed=self.failure is not None)
+            self._report_fatal_exit(State.HANDED_OVER)
+            if not running() or self._node.cut_off:
+                self.has_finished = not running() and not any(_exit_codes(workers).values())
+                return False
+            self.state = State.RESTARTING
+            terminate(workers, running, self._shutdown_timeout_s)
+        workers.close(signal.SIGKILL)  # after the key's end, because a killed process may never exit
+        return True
 
     def _shutdown(self, death_sig: signal.Signals = signal.SIGTERM, *args: Any, **options: Any) -> None:
         signalled = isinstance(sys.exception(), SignalException)
         status, received = self._round_status(), death_sig
+        self.has_finished &= not signalled
         running = self.state in {State.RUNNING, State.HANDED_OVER}
         if signalled and received in self._signals.all and running and self._workers_answer_notices():
             death_sig = self._stop_with_notice(received)
         elif self._node is not None and self._node.cut_off and self.state not in _ENDED:
             death_sig = signal.SIGKILL  # SIGTERM would be a notice, after which they save
+        elif signalled and received in self._signals.withheld and self._diagnosis.running():
+            death_sig = self._outlast_workers(received)
         if signalled or self.state is not State.RESTARTING:
             self.dismiss_workers()
         if self.state is not State.SUCCEEDED:
@@ -432,6 +413,19 @@ class AgentHooks:
             self._release_lifelines(self._lifelines.keys() & self._agent._pcontext.pids().values())
         if signalled:
             self._after_signal(received)
+
+    def _outlast_workers(self, received: signal.Signals) -> signal.Signals:
+        """Waits for their end, or for another signal. Returns the signal for those that still run."""
+        self._signals.ignore(self._signals.withheld)
+        try:
+            log_line(
+                f"{received.name} is not forwarded, as under torch: waiting for the workers to end, or for SIGTERM."
+                f" To forward it, add notice_signals={received.name} to {ADOPT}"
+            )
+            wait_for_exit(self._diagnosis.running, math.inf, POLL_S)
+        except SignalException as error:
+            return signal.Signals(error.sigval)
+        return signal.SIGTERM
 
     def _workers_answer_notices(self) -> bool:
         """Asks the cluster before it denies that, because they may have begun to just now."""
@@ -451,7 +445,7 @@ class AgentHooks:
         assert self._node is not None
         participant, workers, timeout_s = self._node.participant, self._agent._pcontext, self._shutdown_timeout_s
         deadline, signal_at = CLOCK.now() + timeout_s, CLOCK.now() + CONFIRM_S
-        self._signals.ignore()
+        self._signals.ignore(self._signals.all)
         self.state = State.NOTIFIED
         log_line(f"{received.name}: the workers have {timeout_s:g} s to finish their step and save")
         notice = participant.preempt(received.name)

@@ -50,12 +50,14 @@ class Diagnosis:
         self.reader = CollectiveReader(self.workers, self._processes, options)
         self.has_master_addr: bool = options["master_addr"] == "rank0"
         """Whether MASTER_ADDR is that of rank 0."""
+        self.keeps_history = True
+        """Whether the cluster outlasts the job."""
         self._printed: End | None = None
         self._hinted = False
         self._concluded = False
 
     def observe_workers(self) -> None:
-        """Call it once, before the first ones start."""
+        """Call it before the first ones start. Idempotent."""
         if self._enabled:
             self.workers.open()
 
@@ -178,7 +180,8 @@ class Diagnosis:
         if status is None or not self._enabled or self._concluded:
             return
         self._concluded = True
-        lines = [line_of(each) for each in why_failed(status, has_master_addr=self.has_master_addr)]
+        findings = why_failed(status, has_master_addr=self.has_master_addr, keeps_history=self.keeps_history)
+        lines = [line_of(each) for each in findings]
         is_known = own is None or own.evidence == Evidence.LOST_PEER or _is_reported(own, status)
         follows_wait = end_of(status).wait or end_of(status).gave_up
         if follows_wait and status.outcome != pb.FAILED:

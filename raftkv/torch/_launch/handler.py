@@ -16,6 +16,7 @@ import os
 import signal
 import socket
 import sys
+from functools import cached_property
 from typing import NoReturn
 
 from torch.distributed.elastic.multiprocessing.api import SignalException
@@ -51,7 +52,6 @@ from raftkv.job_account import has_run_nothing, printable
 from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.round_end.compat import end_of
-from raftkv.round_end.record import LOSSES
 from raftkv.torch._launch.agent import REPORT_S, AgentHooks, State
 from raftkv.torch._launch.diagnosis import Diagnosis
 from raftkv.torch._launch.exits import Exits, Outcome, translated
@@ -61,12 +61,12 @@ from raftkv.torch._launch.membership import Membership
 from raftkv.torch._launch.rdzv_conf import checked_access, label
 from raftkv.torch._launch.round_store import RoundStore
 from raftkv.torch._launch.signals import NoticeSignals
+from raftkv.torch._launch.stop_events import DEPARTURES, StopEvents
+from raftkv.torch._launch.stops import Stops
 from raftkv.torch.store import Store
 
 BACKEND = "raftkv"
 CLOCK = SystemClock()
-DEPARTURES = LOSSES | {pb.End.LEFT, pb.End.EXCLUDED}
-"""The ends of a round after which torch restarts workers even without --max-restarts."""
 SPARE_ADVICE = "A spare or late node exits with 0 if all nodes of its run have the same --rdzv-conf scheduler_job=NAME"
 
 
@@ -129,8 +129,8 @@ class RaftkvRendezvous(RendezvousHandler):
                 self._diagnosis.explain_cause(participant.status)
                 server = self._store.serve(world, membership.access, client)
                 if self._hooks is not None:
-                    self._hooks.begin_round(node)
-                if self._prepare_round(server.store(), world, participant):
+                    self._hooks.begin_round(node, self._stops)
+                if self._have_earlier_workers_ended(world) and self._prepare_round(server.store(), world, participant):
                     break
             keeps_workers = self._hooks is not None and self._hooks.keeps_workers
             if not keeps_workers:  # those still run the text that they have started with
@@ -156,7 +156,7 @@ class RaftkvRendezvous(RendezvousHandler):
         if self._membership.members is not None:
             self._membership.members.check()
         status = self._membership.status
-        if status is None or self._lets_workers_finish():
+        if status is None:
             return 0
         stopped = self._hooks is not None and self._hooks.state is State.EXITED
         return max(1, status.waiting) if stopped or self._membership.joined().value.node.must_restart() else 0
@@ -210,6 +210,16 @@ class RaftkvRendezvous(RendezvousHandler):
             if self._exits.code_of(Outcome.SIGNALLED) is not None:
                 self._hooks.catch_sigterm()
 
+    @cached_property
+    def _stop_events(self) -> StopEvents:
+        restarts = 0 if self._hooks is None else self._hooks.max_restarts
+        return StopEvents(restarts=restarts, has_standstill_timeout=bool(self._options["standstill_timeout"]))
+
+    @cached_property
+    def _stops(self) -> Stops:
+        agent = self._membership.joined().value
+        return Stops(agent.client, agent.node, self._stop_events, self._options["write_timeout"])
+
     def _next_round(self) -> Round:
         began, hooks, membership = CLOCK.now(), self._hooks, self._membership
         _, participant, node, _ = membership.joined().value
@@ -227,7 +237,8 @@ class RaftkvRendezvous(RendezvousHandler):
             max_restarts=max_restarts,
         )
         try:
-            return membership.wait_for(joining, left_s)
+            with self._stops.extending_join_timeout(left_s):
+                return membership.wait_for(joining, left_s)
         except errors.InvalidArgumentError:
             self._exits.is_rejected = True
             raise
@@ -267,10 +278,11 @@ class RaftkvRendezvous(RendezvousHandler):
         """Returns False if the round has ended meanwhile."""
         return self._membership.ranks.assign(store, world, participant)
 
-    # --- the events that end an agent
+    def _have_earlier_workers_ended(self, world: Round) -> bool:
+        """Waits for that. Returns False if the round has ended meanwhile."""
+        return world.number == 1 or self._membership.joined().run(self._stops.wait_for_others(world))
 
-    def _lets_workers_finish(self) -> bool:
-        return self._hooks is not None and self._hooks.lets_workers_finish()
+    # --- the events that end an agent
 
     def _after_timeout(self, error: errors.RendezvousTimeoutError) -> None:
         status = self._membership.status

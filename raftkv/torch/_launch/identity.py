@@ -136,12 +136,17 @@ class Program(NamedTuple):
 
 
 def program_of(agent: SimpleElasticAgent) -> Program:
-    """Without the interpreter. The text of other arguments than these may have an address, which differs in each process."""
+    """Without the interpreter."""
     spec = agent.get_worker_group().spec
-    name = spec.entrypoint if isinstance(spec.entrypoint, str) else spec.get_entrypoint_name()
-    arguments = [str(each) if isinstance(each, str | int | float | Path) else type(each).__name__ for each in spec.args]
+    return program_from(spec.entrypoint, spec.args)
+
+
+def program_from(entrypoint: object, args: Sequence[object]) -> Program:
+    """The same before the agent exists. The text of other arguments than these may have an address, which differs in each process."""
+    name = entrypoint if isinstance(entrypoint, str) else getattr(entrypoint, "__qualname__", type(entrypoint).__name__)
+    arguments = [str(each) if isinstance(each, str | int | float | Path) else type(each).__name__ for each in args]
     if name not in {"run_script_path", os.environ.get("PYTHON_EXEC", sys.executable)}:
-        return Program("executable" if isinstance(spec.entrypoint, str) else "function", name, arguments)
+        return Program("executable" if isinstance(entrypoint, str) else "function", name, arguments)
     return _interpreted(arguments) or Program("executable", name, [])
 
 

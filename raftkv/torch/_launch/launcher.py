@@ -14,6 +14,7 @@ import torch
 from torch.distributed.elastic.agent.server.api import SimpleElasticAgent
 
 from raftkv.log_line import log_line
+from raftkv.torch._launch.identity import Program, program_from
 
 TORCHRUN = str(Path(torch.__file__).with_name("distributed") / "run.py")
 LAUNCHER = "torch.distributed.launcher.api"
@@ -27,6 +28,11 @@ def calling_agent() -> SimpleElasticAgent | None:
 def calling_config() -> Any:
     """The LaunchConfig for which torch's `launch_agent` creates the handler; None: another program creates it."""
     return _launch_argument("config")
+
+
+def calling_program() -> Program:
+    """What the workers of that launch run."""
+    return program_from(_launch_argument("entrypoint"), _launch_argument("args") or ())
 
 
 def starts_python() -> bool:

@@ -3,9 +3,12 @@
 import os
 import signal
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from types import FrameType
+from typing import Any
 
+from torch.distributed.elastic.multiprocessing import api as processes
 from torch.distributed.elastic.multiprocessing.api import _terminate_process_handler
 
 from raftkv.client.jobs.signals import NOTICE_SIGNALS, parse_signals
@@ -26,7 +29,13 @@ class NoticeSignals:
         handled = {name.strip() for name in os.environ.get(SIGNALS_TO_HANDLE, "").split(",")} - HANDLED_BY_DEFAULT
         self._chosen = named | {each for each in signal.Signals if each.name in handled}
         self.all = self._chosen | {signal.SIGTERM} | (set() if named else {signal.SIGUSR1})
+        self.withheld = frozenset[signal.Signals]()
+        """Those that the agent does not forward."""
         self._earlier: dict[int, Callable[[int, FrameType | None], object]] = {}
+
+    def withhold_unchosen(self) -> None:
+        """As torch's own agent, which dies of SIGUSR1. Slurm sends that to the workers too, so they would get it twice."""
+        self.withheld = self.all - self._chosen - {signal.SIGTERM}
 
     def environment(self) -> dict[str, str]:
         """For the workers, which a scheduler may signal, too."""
@@ -43,9 +52,9 @@ class NoticeSignals:
                 if callable(earlier) and earlier not in {_terminate_process_handler, _ignore}:
                     self._earlier[number] = earlier
 
-    def ignore(self) -> None:
+    def ignore(self, signals: Iterable[signal.Signals]) -> None:
         """While the workers save: schedulers repeat their signal, or follow SIGUSR1 with SIGTERM."""
-        for number in self.all:
+        for number in signals:
             signal.signal(number, _ignore)
 
     def pass_on(self, received: signal.Signals) -> None:
@@ -55,6 +64,38 @@ class NoticeSignals:
             signal.signal(number, handler)
         if received in earlier:
             earlier[received](received, None)
+
+
+@contextmanager
+def signals_deferred() -> Iterator[None]:
+    """Delays torch's SignalException until the end of the block. During a start it would leave workers that no agent knows.
+
+    torch installs its handler again at each start, so its name is replaced, too. A signal mask would be inherited by the workers.
+    """
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    agent = os.getpid()
+    received: list[int] = []
+
+    def defer(number: int, frame: FrameType | None) -> None:
+        if os.getpid() != agent:  # a forked worker
+            _terminate_process_handler(number, frame)
+        received.append(number)
+
+    def replace(old: Any, new: Any) -> None:
+        processes._terminate_process_handler = new  # noqa: SLF001 (torch has no hook)
+        for number in signal.valid_signals():
+            if signal.getsignal(number) is old:
+                signal.signal(number, new)
+
+    replace(_terminate_process_handler, defer)
+    try:
+        yield
+    finally:
+        replace(defer, _terminate_process_handler)
+        if received:
+            _terminate_process_handler(received[0], None)
 
 
 def _ignore(_number: int, _frame: FrameType | None) -> None:

@@ -6,17 +6,17 @@ import select
 import socket
 import sys
 import threading
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
 from raftkv.client.jobs.relay_frames import user_of
+from raftkv.client.jobs.samples import Samples
+from raftkv.client.jobs.tracks import Track
 from raftkv.clock import SystemClock
 from raftkv.observer import sitecustomize as observer
-from raftkv.torch._launch.samples import Samples
-from raftkv.torch._launch.tracks import Track
 
 MAX_PACKET_BYTES = 1 << 17
 CLOCK = SystemClock()
@@ -49,12 +49,15 @@ class Observation(NamedTuple):
 class Observers:
     """Workers are local ranks. Any thread may call the methods."""
 
-    def __init__(self) -> None:
-        self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self._listener.setblocking(False)
-        self._listener.bind("")  # the kernel chooses a name
-        self._listener.listen(socket.SOMAXCONN)
-        self._name = self._listener.getsockname()[1:].decode()
+    def __init__(self, listener: socket.socket | None = None) -> None:
+        """`listener`: that of an agent that has ended. Its observers connect to it once more."""
+        if listener is None:
+            listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+            listener.bind("")  # the kernel chooses a name
+            listener.listen(socket.SOMAXCONN)
+        self.listener = listener
+        self.listener.setblocking(False)
+        self._name = self.listener.getsockname()[1:].decode()
         self._lock = threading.Lock()
         self._connections: dict[socket.socket, int | None] = {}
         """With their workers, once those have sent their numbers."""
@@ -63,6 +66,8 @@ class Observers:
         self._polled: set[int] = set()
         """The workers that have not answered their last poll."""
         self._samples: dict[int, Samples] = {}
+        self._waits: dict[int, str | None] = {}
+        """None: a request is open."""
         self.lacks_any = False
         """Whether a worker has been started that can have no observer."""
 
@@ -128,21 +133,41 @@ class Observers:
 
         With the request RECORDER, the tracks also get what gloo's flight recorder has.
         """
-        deadline = CLOCK.now() + timeout_s
         with self._lock:
             self._receive()
             self._seen = {worker: each for worker, each in self._seen.items() if each.exiting}
             for connection in self._connections_of(set(running) - self._seen.keys()):
                 with suppress(OSError):
                     connection.send(request)
+        self._await_answers(lambda: set(running) - self._seen.keys(), timeout_s)
+        with self._lock:
+            return dict(self._seen)
+
+    def waits(self, running: Collection[int], timeout_s: float) -> dict[int, str]:
+        """Returns the results of raftkv.observer.waits, of the workers that respond in time. One that is exiting still works."""
+        with self._lock:
+            self._receive()
+            exiting = {worker: "" for worker in running if worker in self._seen and self._seen[worker].exiting}
+            self._waits = {worker: None for worker, each in self._waits.items() if each is None and worker in running}
+            for connection, worker in self._connections.items():
+                if worker is not None and worker in running and worker not in {*self._waits, *exiting}:
+                    with suppress(OSError):
+                        connection.send(observer.WAIT)
+                        self._waits[worker] = None
+        self._await_answers(lambda: [worker for worker, each in self._waits.items() if each is None], timeout_s)
+        with self._lock:
+            return {worker: each for worker, each in self._waits.items() if each is not None} | exiting
+
+    def _await_answers(self, awaited: Callable[[], Collection[int]], timeout_s: float) -> None:
+        deadline = CLOCK.now() + timeout_s
         while True:
             poller = select.poll()
             with self._lock:
                 self._receive()
-                silent = self._connections_of(set(running) - self._seen.keys())
+                silent = self._connections_of(awaited())
                 left_s = deadline - CLOCK.now()
                 if not silent or left_s <= 0:
-                    return dict(self._seen)
+                    return
                 for connection in silent:
                     poller.register(connection, select.POLLIN)
             poller.poll(1000 * left_s)
@@ -150,7 +175,7 @@ class Observers:
     def close(self) -> None:
         """Idempotent."""
         with self._lock:
-            self._listener.close()
+            self.listener.close()
             for connection in list(self._connections):
                 self._drop(connection)
 
@@ -160,7 +185,7 @@ class Observers:
     def _receive(self) -> None:
         with suppress(OSError):
             while True:
-                connection = self._listener.accept()[0]
+                connection = self.listener.accept()[0]
                 connection.setblocking(False)
                 self._connections[connection] = None
                 if user_of(connection) != os.geteuid():
@@ -188,6 +213,9 @@ class Observers:
 
     def _take(self, worker: int, packet: str) -> None:
         at, state, reading, *rest = packet.split("\0")
+        if state == observer.WAITED:
+            self._waits[worker] = reading
+            return
         if state == observer.SAMPLED:
             if worker in self._samples:
                 self._samples[worker].add(float(at), reading, *rest)
@@ -207,4 +235,5 @@ class Observers:
     def _drop(self, connection: socket.socket) -> None:
         if (worker := self._connections.pop(connection)) is not None:
             self._polled.discard(worker)
+            self._waits.pop(worker, None)
         connection.close()
