@@ -37,4 +37,4 @@ class TorchFinder:
         return spec
 
 
-sys.meta_path.insert(0, TorchFinder)
+sys.meta_path.insert(sys.meta_path.index(PathFinder), TorchFinder)  # behind the observer, which must see the import
