@@ -102,7 +102,9 @@ def train(
         steps = steps_without_raftkv(model, optimizer, folder, save_every)
     else:
         group, state = None, checkpoint.state_of(model, optimizer)
-        steps = checkpoint.steps(state, folder, total=10**9, every=save_every, keep=KEEP, survivors_save=target == "save")
+        steps = checkpoint.steps(
+            state, folder, total=10**9, every=save_every, keep=KEEP, survivors_save=target == "save", generators=True
+        )
     wrapper, world = DistributedDataParallel(model, process_group=group), ""
     wrapper.register_comm_hook(group, average_rows)
     for step in steps:

@@ -1,6 +1,6 @@
 """torch.distributed.checkpoint with the job's registry of checkpoints. The guide is docs/training/custom-loop.md.
 
-    for step in raftkv.torch.checkpoint.steps(state, "/ckpt/run7", total=10_000, every=500):
+    for step in raftkv.torch.checkpoint.steps(state, "/ckpt/run7", total=10_000, every=500, generators=True):
         train(step)
 
 `state` is what `torch.distributed.checkpoint.save` takes. All workers make the same calls.
@@ -25,7 +25,7 @@ from raftkv.errors import ConfigError
 from raftkv.torch._adapters.accelerate_loops import check_schedulers
 from raftkv.torch._adapters.custom_loop import PATTERNS, CustomLoop, Options, first_location, load_state, location_of
 from raftkv.torch._loop.agreement import ALONE, world_rank, world_size
-from raftkv.torch._loop.generators import differ_from, set_states
+from raftkv.torch._loop.generators import set_states
 from raftkv.torch._loop.moved_entries import MovedEntries
 from raftkv.torch._loop.program import absolute, in_job, log, log_once, this_program
 from raftkv.torch._loop.records import (
@@ -57,6 +57,10 @@ _ModelAndOptimizer = ModelAndOptimizer
 """The name in checkpoints of 0.1."""
 _BY_HAND = -1
 """The place in the program of a training that uses `load` and `save`, which is unknown."""
+_GENERATORS = (
+    "Pass generators=True, so that a resume continues the global random generators where they were. Pass generators=False only if"
+    " the program finds its place in the data by repeating its seeded draws, such as a shuffle"
+)
 
 
 def state_of(model: Module, optimizer: Optimizer, **others: Any) -> State:
@@ -107,10 +111,15 @@ def load(
         folder: That of `save`. It selects one of several trainings, and finds checkpoints that the cluster has no record of.
             None: the training of the job's latest checkpoint.
         resume_from: As for `steps`.
-        generators: Whether to restore the global random generators. Pass True, after the draws that each start must repeat, such as
-            `random_split`. None: leaves them, with a warning.
+        generators: Whether to restore the global random generators. Required. Pass True, after the draws that each start must
+            repeat, such as `random_split`; or False if the program finds its place by repeating its draws.
         options: For torch's `load`.
+
+    Raises:
+        ConfigError: `generators` is missing, or `folder` is in a second call that finds a checkpoint.
     """
+    if generators is None:
+        raise ConfigError(f"checkpoint.load needs generators=. {_GENERATORS}")
     if not in_job():
         return 0
     is_shared = options.get("storage_reader") is None
@@ -138,7 +147,7 @@ def load(
             )
         return 0
     if folder is None and program.loads > 1:
-        log("WARNING: this is the job's latest checkpoint. If the program has begun another training, pass its folder= to load")
+        raise ConfigError("a second call of checkpoint.load needs folder=, because it may belong to another training")
     saved = choice.usable[0]
 
     def limit_sizes(worker_counts: Sequence[int], _reason: str, entries: Sequence[str] = ()) -> None:
@@ -152,11 +161,6 @@ def load(
     check_schedulers(state, saved.progress.workers, None, limit_sizes)
     if generators:
         set_states(drawn)
-    elif generators is None and differ_from(drawn):  # the program may find its place by repeating the draws of its first start
-        log_once(
-            "WARNING: the global random generators are not restored, so a seeded training repeats its first draws."
-            " Pass generators=True to checkpoint.load, or generators=False if that is intended"
-        )
     return saved.step
 
 
@@ -195,8 +199,8 @@ def steps(  # keywords
         resume_from: "latest", or a job whose checkpoints count while this one has none; None: the variable RAFTKV_RESUME_FROM.
         survivors_save: After a failure, a surviving worker saves its last finished step. True, or the seconds that this may take.
         async_save: Copies the state to the CPU's memory, and writes it while the training goes on.
-        generators: Whether each rank's global random generators continue where they were. None: they do with `loader`;
-            without it, raftkv guesses from the draws of the first steps, with a warning.
+        generators: Whether each rank's global random generators continue where they were. With `loader` they do
+            by default. Without it, pass True, or False if the loop finds its place by repeating its draws.
         keep_batch_size: Allows only sizes at which each worker gets batches of the sampler's `batch_size`; further nodes stay spares.
 
     Raises:
@@ -209,7 +213,9 @@ def steps(  # keywords
         raise ConfigError("loader: write DataLoader(data, batch_sampler=ElasticSampler(data, global_batch=...))")
     if keep_batch_size and (loader is None or not loader.batch_sampler.has_batch_size):
         raise ConfigError("keep_batch_size=True needs loader=, with an ElasticSampler that has a batch_size")
-    if generators is None and loader is not None:
+    if generators is None:
+        if loader is None:
+            raise ConfigError(f"checkpoint.steps needs loader= or generators=. {_GENERATORS}")
         generators = True
     survivor_timeout_s = write_timeout(survivors_save)
     options = Options(folder, keep, survivor_timeout_s if in_job() else None, async_save, generators, keep_batch_size)

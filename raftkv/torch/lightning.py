@@ -374,7 +374,7 @@ class RaftkvCallback(Callback):
 
     def on_train_start(self, *_: Any) -> None:
         self._data.limit_growth()
-        self._data.warn_of_untracked_samples()
+        self._data.check_untracked_samples()
 
     def on_train_epoch_start(self, *_: Any) -> None:
         self._state.before_epoch_start()

@@ -4,7 +4,7 @@
     def main():
         dist.init_process_group()
         ...
-        for step in checkpoint.steps(state, "/ckpt/run7", total=10_000, every=500):
+        for step in checkpoint.steps(state, "/ckpt/run7", total=10_000, every=500, generators=True):
             ...
 
 The function is never interrupted from outside, because that could tear its state. Its next collective fails instead (abort.py).

@@ -56,7 +56,7 @@ def own_loop(*, disk=None, wrap=torch.nn.parallel.DistributedDataParallel, notic
     state = checkpoint.state_of(
         model, optimizer, scheduler=(scheduler := torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.9))
     )
-    with checkpoint.steps(state, "saved", total=12, every=4, keep=2, async_save=async_save) as loop:
+    with checkpoint.steps(state, "saved", total=12, every=4, keep=2, async_save=async_save, generators=True) as loop:
         for step in loop:
             optimizer.zero_grad()
             model(tiny.samples()[step * 2 + dist.get_rank()][0]).square().sum().backward()

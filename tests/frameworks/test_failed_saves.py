@@ -29,7 +29,9 @@ def steps_in(folder):
 def counting(folder_of="saved", total=3, killed_in_save=None, notice=None, **options):
     dist.init_process_group("gloo")
     state = {"a": torch.zeros(1), "b": torch.zeros(1)}
-    for step in checkpoint.steps(state, folder_of.format(dist.get_rank()), total=total, every=1, keep=1, **options):
+    for step in checkpoint.steps(
+        state, folder_of.format(dist.get_rank()), total=total, every=1, keep=1, generators=True, **options
+    ):
         note("step", step)
         if step + 1 == killed_in_save:
             dcp.FileSystemWriter.finish = lambda *_, **__: die()
@@ -44,7 +46,7 @@ def on_small_disk(async_save):
     state = {"weights": torch.zeros(250_000)}
 
     def train(total):
-        list(checkpoint.steps(state, "disk/saved", total=total, every=1, keep=1, async_save=async_save))
+        list(checkpoint.steps(state, "disk/saved", total=total, every=1, keep=1, async_save=async_save, generators=True))
 
     train(1)
     Path("disk/other").write_bytes(bytes(700_000))
@@ -147,7 +149,7 @@ def prefetching(total, lengths):
 
     batch = padded(0)
     state = {"next": {"ids": batch}, "history": torch.empty(0)}
-    for step in checkpoint.steps(state, "saved", total=total, every=1):
+    for step in checkpoint.steps(state, "saved", total=total, every=1, generators=True):
         assert batch.equal(padded(step))
         assert state["history"].tolist() == [*range(step)]
         batch = padded(step + 1)
@@ -169,7 +171,7 @@ def widening(kind, width):
     model = torch.nn.Linear(width, 1)
     values = {"module": lambda: model, "state_dict": model.state_dict, "constant": lambda: torch.zeros(width)}[kind]
     state = {"entry": values()}
-    for _ in checkpoint.steps(state, "saved", total=1, every=1):
+    for _ in checkpoint.steps(state, "saved", total=1, every=1, generators=True):
         model.weight.data = torch.zeros(1, 9)
         state["entry"] = values()
 

@@ -45,7 +45,7 @@ def busy_loop(before_optimizer=lambda _: None, *, accumulation=1, **options):
     state = checkpoint.state_of(
         model, first, head=checkpoint.state_of(model, second)["training"], average=average, rate=scheduler
     )
-    with checkpoint.steps(state, "saved", total=12, every=4, survivors_save=True, **options) as loop:
+    with checkpoint.steps(state, "saved", total=12, every=4, survivors_save=True, generators=True, **options) as loop:
         for step in loop:
             (loss := loss_of(model, step)).backward()
             before_optimizer(step + 1)
@@ -81,7 +81,9 @@ def evaluates_other_weights(before_optimizer=lambda _: None, *, survivors=True):
         for each in model.parameters():
             each.data.neg_()
 
-    with checkpoint.steps(checkpoint.state_of(model, optimizer), "saved", total=8, every=4, survivors_save=survivors) as loop:
+    with checkpoint.steps(
+        checkpoint.state_of(model, optimizer), "saved", total=8, every=4, survivors_save=survivors, generators=True
+    ) as loop:
         for step in loop:
             optimizer.zero_grad()
             loss_of(model, step).backward()
@@ -121,7 +123,7 @@ def sharded_parts():
     dist.init_process_group("gloo")
     model = programs.sharded(tiny.network())
     optimizer = torch.optim.SGD(model.parameters(), 0.01)
-    with checkpoint.steps({"parts": Parts(model)}, "saved", total=12, every=4, survivors_save=True) as loop:
+    with checkpoint.steps({"parts": Parts(model)}, "saved", total=12, every=4, survivors_save=True, generators=True) as loop:
         for step in loop:
             optimizer.zero_grad()
             loss_of(model, step).backward()
@@ -140,7 +142,7 @@ def plain_loop(before_optimizer, *, poisoned=0, dies_in_save=False, **options):
     model = torch.nn.parallel.DistributedDataParallel(tiny.network())
     optimizer = torch.optim.Adam(model.parameters())
     with checkpoint.steps(
-        checkpoint.state_of(model, optimizer), "saved", total=12, every=4, survivors_save=True, **options
+        checkpoint.state_of(model, optimizer), "saved", total=12, every=4, survivors_save=True, generators=True, **options
     ) as loop:
         for step in loop:
             optimizer.zero_grad()

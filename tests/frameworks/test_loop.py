@@ -38,7 +38,7 @@ def test_a_loop_offers_the_sections_and_a_break_ends_it(rendezvous, tmp_path):
         next(seen for seen in rendezvous.watch_steps(interval=0.1) if [worker.hung for worker in seen.each] == [hung])
 
     handler = signal.getsignal(signal.SIGTERM)
-    with checkpoint.steps({"weight": torch.zeros(1)}, tmp_path, total=5, every=5) as loop:
+    with checkpoint.steps({"weight": torch.zeros(1)}, tmp_path, total=5, every=5, generators=True) as loop:
         assert list(islice(loop, 2)) == [0, 1]
         for section in (loop.saving, loop.restoring):  # only these have a time limit
             with section():
@@ -46,7 +46,7 @@ def test_a_loop_offers_the_sections_and_a_break_ends_it(rendezvous, tmp_path):
             with loop.paused():
                 wait_until(hung=False)
     assert signal.getsignal(signal.SIGTERM) == handler
-    for _ in checkpoint.steps({"weight": torch.zeros(1)}, tmp_path, total=5, every=5):
+    for _ in checkpoint.steps({"weight": torch.zeros(1)}, tmp_path, total=5, every=5, generators=True):
         break
     assert signal.getsignal(signal.SIGTERM) == handler
 
@@ -54,16 +54,27 @@ def test_a_loop_offers_the_sections_and_a_break_ends_it(rendezvous, tmp_path):
 def test_load_finds_the_latest_intact_checkpoint_of_its_folder(rendezvous, tmp_path):
     def loaded(**options):
         state = {"weight": torch.zeros(1)}
-        return checkpoint.load(state, **options), state["weight"].item()
+        return checkpoint.load(state, generators=True, **options), state["weight"].item()
 
     assert loaded() == (0, 0)
     for folder, step in [("a", 1), ("a", 2), ("a", 3), ("b", 4)]:
         checkpoint.save({"weight": torch.tensor([float(step)])}, tmp_path / folder, step)
-    assert [loaded(), loaded(folder=tmp_path / "a")] == [(4, 4), (3, 3)]
+    assert loaded(folder=tmp_path / "a") == (3, 3)
+    with pytest.raises(ConfigError, match="second call of checkpoint.load needs folder="):
+        loaded()
     assert loaded(folder=tmp_path / "c") == (0, 0)
     rendezvous.discard(3)
     next((tmp_path / "a").glob("step-00000002-*/*.distcp")).write_text("")
     assert loaded(folder=tmp_path / "a") == (1, 1)
+
+
+def test_a_program_that_chooses_its_samples_must_choose_whether_generators_resume(tmp_path):
+    state = {"weight": torch.zeros(1)}
+    with pytest.raises(ConfigError, match="Pass generators=True"):
+        checkpoint.steps(state, tmp_path, total=2, every=1)
+    with pytest.raises(ConfigError, match="Pass generators=True"):
+        checkpoint.load(state, folder=tmp_path)
+    assert not any(tmp_path.iterdir())
 
 
 def test_the_sampler_takes_a_position_on_any_number_of_workers():
@@ -101,12 +112,12 @@ def test_an_older_lightning_is_refused_in_one_line(monkeypatch):
 
 def test_a_training_after_a_break_is_not_taken_for_the_one_before(rendezvous, tmp_path):
     for fold in "ab":
-        for step in checkpoint.steps({"weight": torch.zeros(1)}, tmp_path / fold, total=5, every=2):
+        for step in checkpoint.steps({"weight": torch.zeros(1)}, tmp_path / fold, total=5, every=2, generators=True):
             if step == 3 or fold == "b":
                 break
     this_program().trainings.clear()  # as after a restart, in which the program skips the first fold
     this_program().records.clear()
-    assert list(checkpoint.steps({"weight": torch.zeros(1)}, tmp_path / "b", total=2, every=2)) == [0, 1]
+    assert list(checkpoint.steps({"weight": torch.zeros(1)}, tmp_path / "b", total=2, every=2, generators=True)) == [0, 1]
 
 
 def test_load_and_save_put_only_checkpoints_into_their_folder(rendezvous, tmp_path):

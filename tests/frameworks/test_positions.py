@@ -277,8 +277,9 @@ class TwoBatches(OneBatch):
         return super().training_step(next(dataloader_iter)[0]) + super().training_step(next(dataloader_iter)[0])
 
 
-def fit(module):
-    trainer = pl.Trainer(accelerator="cpu", max_epochs=2, **QUIET)
+def fit(module, every=None):
+    saving = [pl.callbacks.ModelCheckpoint("saved", every_n_train_steps=every)]
+    trainer = pl.Trainer(accelerator="cpu", max_epochs=2, callbacks=saving, **QUIET | {"enable_checkpointing": True})
     raftkv.torch.lightning.attach(trainer).fit(module(), DataLoader(tiny.samples(), 80))
 
 
@@ -286,3 +287,23 @@ def fit(module):
 @pytest.mark.parametrize(("module", "warnings"), [(OneBatch, 0), (TwoBatches, 1)])
 def test_a_step_that_reads_the_loader_itself_gets_one_warning(endpoints, tmp_path, module, warnings):
     assert Job(endpoints, tmp_path, fit, module=module).run().output.count("samples are not tracked") == warnings
+
+
+class Interrupted(OneBatch):
+    def training_step(self, dataloader_iter):
+        if self.global_step == int(os.environ.get("CRASH", "-1")):
+            raise RuntimeError
+        return super().training_step(next(dataloader_iter)[0])
+
+
+def test_a_step_that_reads_the_loader_itself_resumes_within_an_epoch_only_with_consent(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, fit, module=Interrupted, every=1)
+    job.run(variables={"CRASH": "1"}, fails=True)
+    assert "refusing a resume within an epoch" in job.run(fails=True).output
+    assert "resuming after step 1" in job.run(variables={"RAFTKV_UNVERIFIED": "samples"}).output
+
+
+def test_a_step_that_reads_the_loader_itself_resumes_after_an_epoch(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, fit, module=Interrupted)
+    job.run(variables={"CRASH": str(-(-len(tiny.samples()) // 80) + 1)}, fails=True)
+    assert "resuming after step" in job.run().output

@@ -36,7 +36,7 @@ def drawing(habit="", notice=0, before_optimizer=lambda _: None, **options):
     state = checkpoint.state_of(model, optimizer, loss=0.0)
     if "generator" in habit:
         state["draws"] = Draws(generator)
-    with checkpoint.steps(state, "saved", total=8, every=4, **options) as loop:
+    with checkpoint.steps(state, "saved", total=8, every=4, **{"generators": True} | options) as loop:
         for step in loop:
             rows = torch.randint(320, (4,), generator=generator)
             note("draws", [step, rank, rows.tolist(), random.random(), np.random.rand()], everywhere=True)  # noqa: NPY002, TID251
@@ -172,7 +172,7 @@ class Mean:
 
 def reducing():
     dist.init_process_group("gloo")
-    if checkpoint.load(state := {"mean": Mean()}, folder="saved"):
+    if checkpoint.load(state := {"mean": Mean()}, folder="saved", generators=True):
         state["draws"] = Draws(torch.Generator().manual_seed(dist.get_rank()))
         checkpoint.save(state, "saved", 2)
     checkpoint.save(state, "saved", 1 + 2 * ("draws" in state))
@@ -191,7 +191,7 @@ def by_hand(**options):
         dist.init_process_group("gloo")
     torch.manual_seed(0)
     state = {"weight": torch.zeros(1)}
-    step = checkpoint.load(state, folder="saved", **options)
+    step = checkpoint.load(state, folder="saved", **{"generators": True} | options)
     note("draws", torch.rand(1).item())
     checkpoint.save(state, "saved", step + 1)
 
@@ -254,7 +254,7 @@ def test_prepared_scheduler_keeps_the_size_unless_its_rate_is_constant(endpoints
 def reshuffling(notice=0):
     torch.manual_seed(0)
     order = []
-    for step in checkpoint.steps({"weight": torch.zeros(1)}, "saved", total=6, every=3):
+    for step in checkpoint.steps({"weight": torch.zeros(1)}, "saved", total=6, every=3, generators=True):
         order = order or torch.randperm(6).tolist()
         note("sample", order[step])
         if step + 1 == notice:

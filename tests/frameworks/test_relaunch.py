@@ -58,7 +58,9 @@ def loop(*, lr=0.1, flags="", script="first", total=4, folders=("saved",), stop=
         model = torch.nn.Linear(1, 1)
         optimizer = torch.optim.SGD(model.parameters(), lr)
         warm_up = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: step / 10)
-        for step in checkpoint.steps(checkpoint.state_of(model, optimizer, warm_up=warm_up), folder, total=total, every=2):
+        for step in checkpoint.steps(
+            checkpoint.state_of(model, optimizer, warm_up=warm_up), folder, total=total, every=2, generators=True
+        ):
             assert step != stop
             programs.note("step", step)
             optimizer.step()

@@ -50,7 +50,7 @@ def two_models(total, tree=None):
     models = {name: torch.nn.Linear(2, 1) for name in ("generator", "critic")}
     optimizers = {name: torch.optim.Adam(model.parameters(), lr=0.1) for name, model in models.items()}
     state = {name: checkpoint.state_of(models[name], optimizers[name]) for name in models}
-    for step in range(checkpoint.load(state), total):
+    for step in range(0 if tree else checkpoint.load(state, generators=True), total):
         note("step", step)
         for name, model in models.items():
             optimizers[name].zero_grad()
@@ -67,3 +67,26 @@ def test_a_checkpoint_with_pickled_classes_resumes(release, endpoints, tmp_path)
     resumed = job.run(total=4)
     assert resumed.of("step") == [2, 3]
     assert resumed.weights == Job(endpoints, tmp_path / "undisturbed", two_models).run(total=4).weights
+
+
+def evaluating_now_and_then(tree=None, crash=None, **options):
+    if tree:
+        import_from(tree)
+    from raftkv.torch import checkpoint  # noqa: PLC0415
+
+    torch.manual_seed(0)
+    state = {"sum": torch.zeros(1)}
+    for step in checkpoint.steps(state, "saved", total=20, every=5, **options):
+        assert step != crash
+        torch.randn(64 if step % 20 == 0 else 0)
+        state["sum"] += torch.randn(1)
+    note("weights", state["sum"].tolist())
+
+
+@pytest.mark.parametrize("release", ["e6afda15"], indirect=True)
+def test_a_loop_whose_generators_were_guessed_continues_exactly(release, endpoints, tmp_path):  # noqa: F811
+    job = Job(endpoints, tmp_path / "job", evaluating_now_and_then)
+    job.run(tree=release, crash=12, fails=True)
+    assert "Pass generators=True" in job.run(fails=True).output
+    undisturbed = Job(endpoints, tmp_path / "undisturbed", evaluating_now_and_then).run(generators=True)
+    assert job.run(generators=True).weights == undisturbed.weights

@@ -68,7 +68,7 @@ def with_transformers(model, folder):
 def with_checkpoint(model, folder):
     (optimizer,), (scheduler,) = model.configure_optimizers()
     for step in checkpoint.steps(
-        checkpoint.state_of(model, optimizer, scheduler=scheduler), folder, total=STEPS, every=3, keep=1
+        checkpoint.state_of(model, optimizer, scheduler=scheduler), folder, total=STEPS, every=3, keep=1, generators=True
     ):
         optimizer.zero_grad()
         model(**DATA[step % len(DATA)])["loss"].backward()

@@ -128,7 +128,7 @@ def own_loop(before_optimizer, *, wrap=torch.nn.parallel.DistributedDataParallel
     model = wrap(tiny.network())
     optimizer = options.pop("optimizer", torch.optim.Adam)(model.parameters())
     state = checkpoint.state_of(model, optimizer, **others())
-    for step in checkpoint.steps(state, "saved", total=12, every=4, **{"survivors_save": True} | options):
+    for step in checkpoint.steps(state, "saved", total=12, every=4, generators=True, **{"survivors_save": True} | options):
         optimizer.zero_grad()
         model(tiny.samples()[step * 3 + dist.get_rank()][0]).square().sum().backward()
         before_optimizer(step + 1)

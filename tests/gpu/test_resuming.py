@@ -59,7 +59,7 @@ def test_a_plain_step_adds_no_synchronization(simulation, endpoints, tmp_path, i
 def with_placeholders(total):
     join()
     state = {"mean": None, "own": None, "history": [], "pair": None, "grown": torch.empty(0), "host": None}
-    for step in checkpoint.steps(state, "saved", total=total, every=1):
+    for step in checkpoint.steps(state, "saved", total=total, every=1, generators=True):
         ones = torch.ones(2, device="cuda")
         own = ones * int(os.environ["RANK"])
         if step:

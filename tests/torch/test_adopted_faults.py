@@ -22,7 +22,7 @@ SECRET = {"RAFTKV_EMBED_SECRET": "sixteen letters!"}
 WITH_STEPS = """
 import os, torch
 from raftkv.torch import checkpoint
-for step in checkpoint.steps({"model": torch.nn.Linear(1, 1)}, "saves", total=int(os.environ["STEPS"]), every=1):
+for step in checkpoint.steps({"model": torch.nn.Linear(1, 1)}, "saves", total=int(os.environ["STEPS"]), every=1, generators=True):
     print(f"trained {step}.")
 """
 OWN_CLIENT = """

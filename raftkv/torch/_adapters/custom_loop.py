@@ -17,8 +17,7 @@ from raftkv.errors import ConfigError
 from raftkv.torch._adapters.accelerate_loops import check_schedulers
 from raftkv.torch._loop.agreement import world_rank, world_size
 from raftkv.torch._loop.async_saves import AsyncSaves, can_save_async, group_for_saves
-from raftkv.torch._loop.draws import Draws
-from raftkv.torch._loop.generators import get_states, set_states
+from raftkv.torch._loop.generators import set_states
 from raftkv.torch._loop.outside import begin_outside
 from raftkv.torch._loop.program import absolute, in_job, log, this_program
 from raftkv.torch._loop.records import record_checkpoint
@@ -50,7 +49,7 @@ class Options:
     keep: int | None
     survivor_timeout_s: float | None
     is_async: bool
-    restores_generators: bool | None
+    restores_generators: bool
     keep_batch_size: bool
 
 
@@ -62,7 +61,6 @@ class CustomLoop:
         self._options = options
         self._loader = loader
         self._verified: VerifiedState
-        self._draws = Draws() if options.restores_generators is None else None
         self._async: AsyncSaves | None = None
         self.survivors = survivors_of_loop(options.survivor_timeout_s)
         self.loop: Callable[[], AbstractContextManager[object] | None] = lambda: None
@@ -147,9 +145,7 @@ class CustomLoop:
             self.sampler.split = split.padded()
         step, workers, drawn = self._load(run, saved, total)
         check_schedulers(self._state, workers, total, run.limit_sizes)
-        if self._draws is not None:
-            self._draws.resume(drawn | get_states() if drawn and run.has_trained else drawn)
-        elif self._options.restores_generators and not run.has_trained:
+        if self._options.restores_generators and not run.has_trained:
             set_states(drawn)
         if self.sampler is not None and self.sampler.split.placeholders:
             log(self.sampler.split.describe())
@@ -158,11 +154,8 @@ class CustomLoop:
         return next((each.step for each in run.saves.checkpoints if not each.survivor), 0)
 
     def _load(self, run: TrainingRun, saved: Manifest | None, total: int) -> Restored:
-        drawn = get_states if self._draws is None else self._draws.states
         has_sampler, has_steps_left = self.sampler is not None, saved is None or saved.step < total
-        self._verified = VerifiedState(
-            self._state, run.limit_sizes, has_sampler=has_sampler, has_steps_left=has_steps_left, drawn=drawn
-        )
+        self._verified = VerifiedState(self._state, run.limit_sizes, has_sampler=has_sampler, has_steps_left=has_steps_left)
         kept = self.survivors.restore(run, self._verified, saved)
         if kept is not None:
             _check_size(self._verified, kept.workers, self.sampler)
@@ -180,15 +173,11 @@ class CustomLoop:
     def _begin_step(self, run: TrainingRun) -> None:
         if self.sampler is not None:
             run.sizes.begin_step(self.sampler.split, self.step % self.sampler.steps_per_epoch)
-        if self._draws is not None:
-            self._draws.begin_step()
         self.survivors.window.begin_step()
 
     def end_step(self, run: TrainingRun) -> None:
         """The state is that after the current step."""
         self.survivors.window.open()
-        if self._draws is not None:
-            self._draws.end_step()
         run.step_done(self.step + 1)
         self.survivors.step_done(run.step, self._progress(run.step))
         run.sizes.end_step()

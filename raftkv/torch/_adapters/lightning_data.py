@@ -13,6 +13,7 @@ from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, Itera
 
 from raftkv.errors import ConfigError, UnequalBatchesError
 from raftkv.torch._adapters import lightning_private as private
+from raftkv.torch._loop.digests import SAMPLES, is_exempt, way_out
 from raftkv.torch._loop.generators import preserved
 from raftkv.torch._loop.patching import replaced
 from raftkv.torch._loop.program import log, log_once
@@ -114,13 +115,18 @@ class TrainingData:
         elif self._skipping is None and self._skip_batches:
             self._limit_sizes(sizes, "its loader cannot continue an epoch on another number of workers")
 
-    def warn_of_untracked_samples(self) -> None:
-        """A step that reads the loader itself may take any number of batches."""
-        if "dataloader_iter" in inspect.signature(self._trainer.lightning_module.training_step).parameters:
-            log_once(
-                "WARNING: samples are not tracked for training_step(dataloader_iter). Unless each call takes exactly one batch,"
-                " a resume within an epoch may repeat or skip samples"
-            )
+    def check_untracked_samples(self) -> None:
+        """A step that reads the loader itself may take any number of batches, so its place within an epoch is unknown."""
+        parameters = inspect.signature(self._trainer.lightning_module.training_step).parameters
+        if "dataloader_iter" not in parameters or is_exempt(SAMPLES):
+            return
+        text = (
+            "a resume within an epoch, because samples are not tracked for training_step(dataloader_iter). If each call takes"
+            f" exactly one batch, or if samples may be repeated or skipped, {way_out([SAMPLES])}"
+        )
+        if self.resumed is not None and self.resumed.epoch_step and not self.resumed.epoch_end_due:
+            raise ConfigError(f"refusing {text}")
+        log_once(f"WARNING: raftkv will refuse {text}")
 
     def _request(self, request: Any) -> Any:
         """Returns the program's loader with Lightning's DistributedSampler, cut for this world."""

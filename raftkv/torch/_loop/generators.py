@@ -25,8 +25,6 @@ from raftkv.torch._loop.torch_private import when_cuda_is_seeded
 
 States = dict[str, Any]
 """By the name of the generator. `torch.load` accepts them with `weights_only`."""
-COUNTS = "counts"
-"""The key under which saved states may have the observations of draws.py."""
 
 
 class _Generator(NamedTuple):
@@ -91,11 +89,6 @@ def preserved() -> Iterator[None]:
         set_states(states)
 
 
-def differ_from(states: States) -> bool:
-    """Whether `set_states` would change a generator."""
-    return any(_checksum(each) != _checksum(states[name]) for name, each in get_states().items() if name in states)
-
-
 def seed_anew(step: int) -> None:
     """For a rank without a saved state: derives seeds from the current states, the step and the rank."""
     for each in _generators().values():
@@ -125,7 +118,7 @@ def continued(saved: Mapping[int, States], step: int) -> States:
             if name in plans:
                 plan = plans[name][rank]
                 generator.seed(plan) if isinstance(plan, int) else generator.set(plan)
-        return get_states() | ({COUNTS: plans[COUNTS][rank]} if COUNTS in plans else {})
+        return get_states()
 
 
 def _plan(everyone: list[tuple[Mapping[int, States], dict[str, int]]], step: int) -> dict[str, list[Any]]:
@@ -136,9 +129,7 @@ def _plan(everyone: list[tuple[Mapping[int, States], dict[str, int]]], step: int
         states = {rank: each[name] for rank, each in saved.items() if name in each}
         checksums = [_checksum(each) for each in states.values()]
         evidence = checksums if len(states) > 1 else [seeded.get(name, 0) for _, seeded in everyone]
-        if name == COUNTS:
-            plans[name] = [states.get(rank, states[min(states)]) for rank in ranks]
-        elif len({*evidence}) == 1:
+        if len({*evidence}) == 1:
             plans[name] = [states[min(states)]] * len(ranks)
         else:
             plans[name] = [states.get(rank, _checksum(min(checksums), step, rank)) for rank in ranks]

@@ -70,13 +70,11 @@ class VerifiedState:
         *,
         has_sampler: bool = False,
         has_steps_left: bool = True,
-        drawn: Callable[[], States] = generators.get_states,
         moved: MovedEntries | None = None,
     ) -> None:
         self._divides_samples = has_sampler and not _loaders(state)
         self._needs_positions = has_steps_left and not self._divides_samples
         self.state = state
-        self.drawn = drawn
         self.moved = moved or MovedEntries(state)
         self.has_diverged = False
         """Whether DDP's replicas differed at the latest save."""
@@ -118,7 +116,12 @@ class VerifiedState:
         own = own_values(values, digests, small_items(values, digests))
         self._has_own_values = bool(own or digests.differing())
         _write_rank(
-            location, world_rank(), {world_rank(): self.drawn()}, own, self.moved.marks(self.state, values), values=values
+            location,
+            world_rank(),
+            {world_rank(): generators.get_states()},
+            own,
+            self.moved.marks(self.state, values),
+            values=values,
         )
         if world_rank() == 0:
             digests.write(location)

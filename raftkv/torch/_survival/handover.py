@@ -144,7 +144,7 @@ class KeptState:
         log(f"continuing after step {best.step} from memory{instead}: {len(sources)} of {len(labels)} workers had that state")
         return best
 
-    def watch(self, run: TrainingRun, state: State, drawn: Callable[[], States] = get_states) -> WholeState:
+    def watch(self, run: TrainingRun, state: State) -> WholeState:
         """The training has loaded its state, and goes on after `run.step`. It reports each step to the result. A collective call.
 
         Raises:
@@ -155,7 +155,7 @@ class KeptState:
         loaded = set(map(id, parts))
         self._trained = [each for each in self._trained if each() is not None and id(each()) not in loaded]
         self._has_loaded, self._overwritten = True, False
-        whole = WholeState(partial(self._capture, state, drawn), holders_of(state))
+        whole = WholeState(partial(self._capture, state), holders_of(state))
         token, first, workers, layout = run.client.job().place.token, run.first_job_step, world_size(), _layout(state)
         training = run.training.folder, run.training.name
         self._continued_later.discard(training)
@@ -236,10 +236,10 @@ class KeptState:
         trained = {id(each()) for each in self._trained}
         return self._overwritten or any(id(part) in trained for part in _parts(state))
 
-    def _capture(self, state: State, drawn: Callable[[], States]) -> State:
+    def _capture(self, state: State) -> State:
         self._check_not_aborted()
         values = state_dicts(state)
-        self._drawn = {world_rank(): drawn()}
+        self._drawn = {world_rank(): get_states()}
         return values
 
     def _check_not_aborted(self) -> None:

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from raftkv.errors import RaftKVError
 from raftkv.torch._loop.agreement import any_worker, from_first_worker, world_rank, world_size
 from raftkv.torch._loop.digests import Digests, way_out
-from raftkv.torch._loop.generators import States
+from raftkv.torch._loop.generators import States, get_states
 from raftkv.torch._loop.moved_entries import Marks
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.state import State, as_checkpoint, holders_of, keys_of, state_dicts
@@ -95,7 +95,7 @@ class _Saving(Survivors):
         workers = world_size()
 
         def capture() -> tuple[State, Callable[[], tuple[States, Marks]]]:
-            drawn = verified.drawn()
+            drawn = get_states()
             values = state_dicts(state)
             marks = verified.moved.marks(state, values)
             return values, lambda: (drawn, marks)  # a function is not copied again
@@ -146,7 +146,7 @@ class _Staying(Survivors):
         return Restored(label.step, label.workers, self._kept.generators)
 
     def start(self, run: TrainingRun, verified: VerifiedState, _close_loop: Callable[[BaseException], None], /) -> None:
-        self._whole = self._kept.watch(run, verified.state, verified.drawn)
+        self._whole = self._kept.watch(run, verified.state)
         if any_worker(self._kept.worlds > 1)[0]:
             self._stayed_at = run.step
         if not run.saves.workers_may_stay:

@@ -15,7 +15,7 @@ torch.manual_seed(0)
 model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(2, 1, bias=False))
 optimizer = torch.optim.Adam(model.parameters())
 sys.stdout.write(f"begins with {raftkv.__file__}\n")
-with checkpoint.steps(checkpoint.state_of(model, optimizer), directory, total=total, every=10, keep=2) as loop:
+with checkpoint.steps(checkpoint.state_of(model, optimizer), directory, total=total, every=10, keep=2, generators=True) as loop:
     for step in loop:
         optimizer.zero_grad()
         (model(torch.tensor([step, rank + 1.0]).sin()) - 1).square().backward()

@@ -19,7 +19,9 @@ def train(folder, **options):
     model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(4, 1))
     optimizer = torch.optim.Adam(model.parameters(), 0.1)
     steps = (
-        checkpoint.steps(checkpoint.state_of(model, optimizer), folder, total=12, every=4, **options) if options else range(12)
+        checkpoint.steps(checkpoint.state_of(model, optimizer), folder, total=12, every=4, generators=True, **options)
+        if options
+        else range(12)
     )
     for step in steps:  # the variable keeps the generator open when a collective raises
         if options and (job.place.round, step + 1, dist.get_rank()) == (1, 7, 1):

@@ -45,7 +45,7 @@ def backward(wrapper, row):
 
 
 def steps(state, every=100, **options):
-    return checkpoint.steps(state, FOLDER / "checkpoints", total=6, every=every, **options)
+    return checkpoint.steps(state, FOLDER / "checkpoints", total=6, every=every, **{"generators": True} | options)
 
 
 def report(model):
