@@ -160,7 +160,11 @@ def test_worker_that_cannot_be_read_is_left_alone_until_write_timeout(unchanged,
 
 
 @exhaustive
-@pytest.mark.parametrize(("adopt", "count"), [("", 1), ("1", 1), ("1", 2)], ids=["torch", "one_node", "two_nodes"])
+@pytest.mark.parametrize(
+    ("adopt", "count"),
+    [("", 1), ("notice_signals=SIGUSR2", 1), ("notice_signals=SIGUSR2", 2)],
+    ids=["torch", "one_node", "two_nodes"],
+)
 def test_signal_to_all_processes_reaches_a_worker_once(unchanged, adopt, count):
     (unchanged.folder / "counts.py").write_text(COUNTS_SIGNALS)
     nodes = [unchanged.start(f"{STATIC} --nnodes {count}", rank, adopt, program="counts.py") for rank in range(count)]
@@ -176,8 +180,8 @@ def test_signal_to_all_processes_reaches_a_worker_once(unchanged, adopt, count):
 @pytest.mark.parametrize(
     ("adopt", "program", "receivers"),
     [
-        ("notice_signals=SIGUSR1", "", "agent"),
-        ("notice_signals=SIGUSR1,preload=ftplib", "-m raftkv.preloaded", "agent"),
+        ("1", "", "agent"),
+        ("preload=ftplib", "-m raftkv.preloaded", "agent"),
         ("1", "", "children"),
         ("preload=ftplib", "-m raftkv.preloaded", "children"),
     ],
@@ -189,19 +193,6 @@ def test_signal_to_some_processes_reaches_a_worker_once(unchanged, adopt, progra
     for each in [node] if receivers == "agent" else psutil.Process(node.pid).children():
         each.send_signal(signal.SIGUSR1)
     assert node.until_said(r"signals: (\d+)") == "1"
-
-
-@exhaustive
-def test_agent_that_withholds_a_signal_waits_for_its_workers_until_sigterm(unchanged):
-    (unchanged.folder / "counts.py").write_text(COUNTS_SIGNALS)
-    node = unchanged.start("--standalone", 0, "shutdown_timeout=1", program="counts.py")
-    node.until_said("ready")
-    for _ in range(2):
-        node.send_signal(signal.SIGUSR1)
-        node.until_said("add notice_signals=SIGUSR1 to RAFTKV_ADOPT")
-    assert not node.ended_within(4)
-    node.process.terminate()
-    assert (node.wait(), node.said("signals: ")) == (1, [])
 
 
 @exhaustive

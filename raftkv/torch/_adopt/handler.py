@@ -120,7 +120,6 @@ class AdoptedRendezvous(RaftkvRendezvous):
         self._launch = launch = handshake.launch
         super().__init__(launch.on_raftkv(adoption.job, adoption.access.endpoints, adoption.slot), adoption.access)
         self._exits = Exits(self._options, launch.requeue_code)
-        self._signals.withhold_unchosen()
         self._diagnosis.has_master_addr = True
         self._diagnosis.keeps_history = False
         self._membership.preloading.kills_orphans = False

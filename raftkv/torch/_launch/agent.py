@@ -19,7 +19,6 @@ tests/torch/test_job_life.py fails if torch renames what is used here; `make tes
 
 import asyncio
 import fcntl
-import math
 import os
 import signal
 import socket
@@ -34,8 +33,6 @@ from torch.distributed.elastic.agent.server.api import RunResult, WorkerState
 from torch.distributed.elastic.multiprocessing.api import SignalException, _terminate_process_handler
 from torch.distributed.elastic.multiprocessing.errors import ProcessFailure
 
-from raftkv._adoption import ADOPT
-from raftkv._stops.open_files import wait_for_exit
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.participant import channel_of
 from raftkv.client.jobs.preemption import SHUTDOWN_TIMEOUT
@@ -402,8 +399,6 @@ class AgentHooks:
             death_sig = self._stop_with_notice(received)
         elif self._node is not None and self._node.cut_off and self.state not in _ENDED:
             death_sig = signal.SIGKILL  # SIGTERM would be a notice, after which they save
-        elif signalled and received in self._signals.withheld and self._diagnosis.running():
-            death_sig = self._outlast_workers(received)
         if signalled or self.state is not State.RESTARTING:
             self.dismiss_workers()
         if self.state is not State.SUCCEEDED:
@@ -413,19 +408,6 @@ class AgentHooks:
             self._release_lifelines(self._lifelines.keys() & self._agent._pcontext.pids().values())
         if signalled:
             self._after_signal(received)
-
-    def _outlast_workers(self, received: signal.Signals) -> signal.Signals:
-        """Waits for their end, or for another signal. Returns the signal for those that still run."""
-        self._signals.ignore(self._signals.withheld)
-        try:
-            log_line(
-                f"{received.name} is not forwarded, as under torch: waiting for the workers to end, or for SIGTERM."
-                f" To forward it, add notice_signals={received.name} to {ADOPT}"
-            )
-            wait_for_exit(self._diagnosis.running, math.inf, POLL_S)
-        except SignalException as error:
-            return signal.Signals(error.sigval)
-        return signal.SIGTERM
 
     def _workers_answer_notices(self) -> bool:
         """Asks the cluster before it denies that, because they may have begun to just now."""
@@ -445,7 +427,7 @@ class AgentHooks:
         assert self._node is not None
         participant, workers, timeout_s = self._node.participant, self._agent._pcontext, self._shutdown_timeout_s
         deadline, signal_at = CLOCK.now() + timeout_s, CLOCK.now() + CONFIRM_S
-        self._signals.ignore(self._signals.all)
+        self._signals.ignore()
         self.state = State.NOTIFIED
         log_line(f"{received.name}: the workers have {timeout_s:g} s to finish their step and save")
         notice = participant.preempt(received.name)

@@ -3,7 +3,7 @@
 import os
 import signal
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Any
@@ -29,13 +29,7 @@ class NoticeSignals:
         handled = {name.strip() for name in os.environ.get(SIGNALS_TO_HANDLE, "").split(",")} - HANDLED_BY_DEFAULT
         self._chosen = named | {each for each in signal.Signals if each.name in handled}
         self.all = self._chosen | {signal.SIGTERM} | (set() if named else {signal.SIGUSR1})
-        self.withheld = frozenset[signal.Signals]()
-        """Those that the agent does not forward."""
         self._earlier: dict[int, Callable[[int, FrameType | None], object]] = {}
-
-    def withhold_unchosen(self) -> None:
-        """As torch's own agent, which dies of SIGUSR1. Slurm sends that to the workers too, so they would get it twice."""
-        self.withheld = self.all - self._chosen - {signal.SIGTERM}
 
     def environment(self) -> dict[str, str]:
         """For the workers, which a scheduler may signal, too."""
@@ -52,9 +46,9 @@ class NoticeSignals:
                 if callable(earlier) and earlier not in {_terminate_process_handler, _ignore}:
                     self._earlier[number] = earlier
 
-    def ignore(self, signals: Iterable[signal.Signals]) -> None:
+    def ignore(self) -> None:
         """While the workers save: schedulers repeat their signal, or follow SIGUSR1 with SIGTERM."""
-        for number in signals:
+        for number in self.all:
             signal.signal(number, _ignore)
 
     def pass_on(self, received: signal.Signals) -> None:
