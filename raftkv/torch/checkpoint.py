@@ -58,8 +58,8 @@ _ModelAndOptimizer = ModelAndOptimizer
 _BY_HAND = -1
 """The place in the program of a training that uses `load` and `save`, which is unknown."""
 _GENERATORS = (
-    "Pass generators=True, so that a resume continues the global random generators where they were. Pass generators=False only if"
-    " the program finds its place in the data by repeating its seeded draws, such as a shuffle"
+    "Pass generators=False if the program finds its place in the data by repeating its seeded draws, such as a shuffle."
+    " Otherwise pass generators=True, so that a resume continues the global random generators where they were"
 )
 
 

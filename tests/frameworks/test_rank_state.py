@@ -109,7 +109,9 @@ def counting(notice=0, *, has_loader=True, stride=0, **options):
     optimizer = torch.optim.Adam(model.parameters())
     state = checkpoint.state_of(model, optimizer, tokens=0, seed=dist.get_rank())
     loader = DataLoader(range(24), batch_sampler=checkpoint.ElasticSampler(range(24), global_batch=6))
-    with checkpoint.steps(state, "saved", total=3, every=3, loader=loader if has_loader else None, **options) as loop:
+    with checkpoint.steps(
+        state, "saved", total=3, every=3, loader=loader if has_loader else None, generators=True, **options
+    ) as loop:
         for step in loop:
             for rows, weight in loop.batches if has_loader else [(torch.tensor([step]), 1)]:
                 (model(rows).mean() * weight).backward()
@@ -196,11 +198,10 @@ def by_hand(**options):
     checkpoint.save(state, "saved", step + 1)
 
 
-def test_load_restores_the_generators_on_request_and_warns_otherwise(endpoints, tmp_path):
+def test_load_restores_the_generators_on_request(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, by_hand)
-    first, plain, restored = job.run(), job.run(), job.run(generators=True)
+    first, plain, restored = job.run(), job.run(generators=False), job.run(generators=True)
     assert draws(first) == draws(plain) != draws(restored)
-    assert ["generators=True" in each.output for each in (plain, restored)] == [True, False]
 
 
 def test_load_refuses_another_number_of_workers(endpoints, tmp_path):
@@ -254,7 +255,7 @@ def test_prepared_scheduler_keeps_the_size_unless_its_rate_is_constant(endpoints
 def reshuffling(notice=0):
     torch.manual_seed(0)
     order = []
-    for step in checkpoint.steps({"weight": torch.zeros(1)}, "saved", total=6, every=3, generators=True):
+    for step in checkpoint.steps({"weight": torch.zeros(1)}, "saved", total=6, every=3, generators=False):
         order = order or torch.randperm(6).tolist()
         note("sample", order[step])
         if step + 1 == notice:
@@ -265,7 +266,6 @@ def test_loop_that_repeats_its_first_shuffle_finds_its_place(endpoints, tmp_path
     job = Job(endpoints, tmp_path, reshuffling)
     first, second = job.run(notice=3), job.run()
     assert sorted(first.of("sample") + second.of("sample")) == [*range(6)]
-    assert first.output.count("Pass generators=True") == second.output.count("WARNING") == 1
 
 
 def drawing_and_staying():

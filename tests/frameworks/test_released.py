@@ -87,6 +87,6 @@ def evaluating_now_and_then(tree=None, crash=None, **options):
 def test_a_loop_whose_generators_were_guessed_continues_exactly(release, endpoints, tmp_path):  # noqa: F811
     job = Job(endpoints, tmp_path / "job", evaluating_now_and_then)
     job.run(tree=release, crash=12, fails=True)
-    assert "Pass generators=True" in job.run(fails=True).output
+    assert "pass generators=True" in job.run(fails=True).output
     undisturbed = Job(endpoints, tmp_path / "undisturbed", evaluating_now_and_then).run(generators=True)
     assert job.run(generators=True).weights == undisturbed.weights
