@@ -7,6 +7,8 @@ import signal
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from torch.distributed.elastic.rendezvous import dynamic_rendezvous
+
 from raftkv.testing.ports import Ports
 from tests.embed.leftovers import processes_with, until
 from tests.torch.agents import TORCHRUN, Agent, agents, wait_until
@@ -16,7 +18,9 @@ GLOO = Path(__file__).parent / "programs" / "adopted.py"
 STATIC = "--nnodes 2 --node_rank {rank} --master_addr 127.0.0.1 --master_port {port}"
 C10D = "--nnodes 2 --rdzv_backend c10d --rdzv_endpoint 127.0.0.1:{port} --rdzv_conf is_host={is_host} --local_addr {address}"
 ADDRESSES = ("127.0.0.10", "127.0.0.9", "127.0.0.99")
-"""In c10d's order, which is not the natural one."""
+"""In c10d's order, which depends on the version of torch."""
+if hasattr(dynamic_rendezvous, "_natural_sort_key"):
+    ADDRESSES = ("127.0.0.9", "127.0.0.10", "127.0.0.99")
 
 
 class Node(Agent):

@@ -70,6 +70,7 @@ LINGER_AFTER_SUCCESS_S = 300.0
 _ELASTIC = "torch.distributed.elastic"
 PRIVATE_NAMES = (
     f"{_ELASTIC}.rendezvous.utils:_matches_machine_hostname",
+    f"{_ELASTIC}.rendezvous.dynamic_rendezvous:_NodeDesc",
     *(
         f"{_ELASTIC}.agent.server.api:SimpleElasticAgent.{name}"
         for name in (

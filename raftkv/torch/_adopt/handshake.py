@@ -23,10 +23,10 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import timedelta
 from enum import StrEnum, auto
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from torch.distributed import DistError, TCPStore
-from torch.distributed.elastic.rendezvous import RendezvousConnectionError, RendezvousTimeoutError, utils
+from torch.distributed.elastic.rendezvous import RendezvousConnectionError, RendezvousTimeoutError, dynamic_rendezvous, utils
 
 from raftkv._adoption import ADOPT
 from raftkv.client import Client
@@ -67,7 +67,7 @@ class Phase(StrEnum):
 
 
 class Arrival(NamedTuple):
-    """An agent. c10d orders its ranks by the first two fields."""
+    """An agent."""
 
     address: str
     pid: int
@@ -75,6 +75,11 @@ class Arrival(NamedTuple):
     """As its command spells it."""
     settings: str
     """What all agents must have in common."""
+
+    def c10d_order(self) -> Any:
+        """The key by which the installed torch sorts its nodes. 2.16 compares the numbers in an address as numbers, 2.13 as text."""
+        node = dynamic_rendezvous._NodeDesc(self.address, self.pid, 0)  # noqa: SLF001 (checked by the handler)
+        return getattr(dynamic_rendezvous, "_natural_sort_key", lambda each: each)(node)
 
 
 class Adoption(NamedTuple):
@@ -224,7 +229,9 @@ class Handshake:
     def _slot(self) -> int:
         if self.launch.is_static:
             return self.launch.node_rank + 1
-        return sorted(self._arrivals()).index(self.own) + 1 if self.launch.min_nodes == self.launch.max_nodes else 0
+        if self.launch.min_nodes != self.launch.max_nodes:
+            return 0
+        return sorted(self._arrivals(), key=Arrival.c10d_order).index(self.own) + 1
 
     # --- a late agent
 
