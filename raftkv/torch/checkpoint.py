@@ -27,7 +27,7 @@ from raftkv.torch._adapters.custom_loop import PATTERNS, CustomLoop, Options, fi
 from raftkv.torch._loop.agreement import ALONE, world_rank, world_size
 from raftkv.torch._loop.generators import set_states
 from raftkv.torch._loop.moved_entries import MovedEntries
-from raftkv.torch._loop.program import absolute, in_job, log, log_once, this_program
+from raftkv.torch._loop.program import absolute, in_job, log_once, this_program
 from raftkv.torch._loop.records import (
     choose_checkpoint,
     choose_latest,
@@ -58,8 +58,8 @@ _ModelAndOptimizer = ModelAndOptimizer
 _BY_HAND = -1
 """The place in the program of a training that uses `load` and `save`, which is unknown."""
 _GENERATORS = (
-    "Pass generators=False if the program finds its place in the data by repeating its seeded draws, such as a shuffle."
-    " Otherwise pass generators=True, so that a resume continues the global random generators where they were"
+    "Pass generators=True, so that a resume continues the global random generators where they were. If the program finds its place"
+    " in the data by repeating a shuffle, first give that shuffle a generator of its own, such as random.Random(seed)"
 )
 
 
@@ -108,29 +108,31 @@ def load(
 
     Args:
         state: As for `save`.
-        folder: That of `save`. It selects one of several trainings, and finds checkpoints that the cluster has no record of.
-            None: the training of the job's latest checkpoint.
+        folder: That of `save`. Required, because it selects one of the job's trainings.
         resume_from: As for `steps`.
         generators: Whether to restore the global random generators. Required. Pass True, after the draws that each start must
             repeat, such as `random_split`; or False if the program finds its place by repeating its draws.
         options: For torch's `load`.
 
     Raises:
-        ConfigError: `generators` is missing, or `folder` is in a second call that finds a checkpoint.
+        ConfigError: `folder` or `generators` is missing.
     """
+    if folder is None:
+        raise ConfigError(
+            "checkpoint.load needs folder=, as given to checkpoint.save. Otherwise it could load another training"
+        )
     if generators is None:
         raise ConfigError(f"checkpoint.load needs generators=. {_GENERATORS}")
     if not in_job():
         return 0
     is_shared = options.get("storage_reader") is None
     earlier = job_to_continue(resume_from)
-    training = Training(place_from().job, "" if folder is None else absolute(folder), "1", 0)
+    training = Training(place_from().job, absolute(folder), "1", 0)
     training = replace(training, is_shared=is_shared, has_consent=earlier == LATEST)
     group = ALONE if options.get("no_dist") else options.get("process_group")
     use_device_of(state)
     check_support(state)
     program = this_program()
-    program.loads += folder is None
     moved = MovedEntries(state)
     program.moved_entries[frozenset(state)] = moved
     program.keep_last_stop()
@@ -138,16 +140,10 @@ def load(
     choose = partial(_choose, training, program.read_record, earlier)
     choice, _ = find_checkpoint(training, choose, patterns=PATTERNS, group=group)
     log_choice(choice, training.job)
-    if world_rank() == 0 and (used := training.folder or next((each.folder for each in choice.usable), "")):
-        program.manifest_fence.enter(used)
+    if world_rank() == 0:
+        program.manifest_fence.enter(training.folder)
     if not choice.usable:
-        if folder is None:
-            log(
-                f"job {training.job} starts from nothing: the cluster has no checkpoint of it. With folder=, load also looks there"
-            )
         return 0
-    if folder is None and program.loads > 1:
-        raise ConfigError("a second call of checkpoint.load needs folder=, because it may belong to another training")
     saved = choice.usable[0]
 
     def limit_sizes(worker_counts: Sequence[int], _reason: str, entries: Sequence[str] = ()) -> None:
@@ -167,7 +163,7 @@ def load(
 def _choose(training: Training, record_of: Callable[[str], Record], earlier: str) -> Choice:
     """A call of `load` is itself the request to resume, so no launches are compared."""
     if training.has_consent:
-        return choose_latest(training, record_of, manifests_in(training.folder) if training.folder else [])
+        return choose_latest(training, record_of, manifests_in(training.folder))
     return choose_checkpoint(training, record_of, earlier)
 
 

@@ -42,7 +42,6 @@ class Training:
 
     job: str
     folder: str
-    """Empty: any training of the job."""
     name: str
     number: int
     """Its place in the program, from 0."""
@@ -135,7 +134,7 @@ def choose(training: Training, record: Record, is_of_this_run: Callable[[World],
 
     A stop by the program is taken back unless its world `is_of_this_run`, and the cluster has kept its record since.
     """
-    folders = [training.folder, *training.other_folders] if training.folder else []
+    folders = [training.folder, *training.other_folders]
     nearby, unreadable = _read_all(folders, record.latest)
     marked = {each.location for each in nearby if each.unfinished and each.job == training.job}
     nearby = [replace(each, announced=record.has(each)).completed() if each.location in marked else each for each in nearby]
@@ -162,7 +161,7 @@ def choose(training: Training, record: Record, is_of_this_run: Callable[[World],
             " To keep such stops, pass final_stops=True to attach"
         )
         candidates = _within_epoch_first(candidates)
-    if training.number == 0 or not training.folder:
+    if training.number == 0:
         newer = [] if record.latest else record.without_manifest
         candidates = sorted([*candidates, *newer], key=lambda each: -each.step) if newer else candidates
     lost = [location for location in unreadable if _may_be_own(training, location, record, alone=is_alone)]
@@ -193,7 +192,7 @@ def _counting(choice: Choice, finished: list[Manifest], training: Training, reco
 
 def own_and_nearby(training: Training, record: Record) -> tuple[list[Manifest], list[Manifest]]:
     """The training's manifests, whether or not their checkpoints are usable, and all in its folders and beside the recorded one."""
-    nearby, _ = _read_all([training.folder, *training.other_folders] if training.folder else [], record.latest)
+    nearby, _ = _read_all([training.folder, *training.other_folders], record.latest)
     return _own(training, nearby, record), nearby
 
 
@@ -330,7 +329,7 @@ def _finished_elsewhere(training: Training, nearby: Sequence[Manifest]) -> list[
     """Only a warning, because a program that skips its finished folds makes the same calls as one with a new folder at each start."""
     for each in nearby:
         has_same_place = (each.job, each.training, each.number) == (training.job, training.name, training.number)
-        if has_same_place and each.ended and training.folder and not each.is_in(training.folder):
+        if has_same_place and each.ended and not each.is_in(training.folder):
             warning = (
                 f"WARNING: job {training.job} has finished a training in {each.folder}. This one has the folder"
                 f" {training.folder}, so it counts as another and starts from nothing. If it is the same training, stop the job and"
@@ -409,15 +408,13 @@ def _read(location: str) -> Manifest | None:
 def _own(training: Training, nearby: Sequence[Manifest], record: Record) -> list[Manifest]:
     of_job = [each for each in nearby if each.job == training.job]
     named = [each for each in of_job if each.training == training.name]
-    own = [each for each in named if training.folder and each.is_in(training.folder)]
+    own = [each for each in named if each.is_in(training.folder)]
     if not all(each.unfinished or each.scattered for each in own):
         return own
     latest = next((each for each in of_job if each.location == record.latest), None)
     if latest is None:
-        return own if training.folder else of_job
+        return own
     beside = [each for each in of_job if each.training == latest.training and each.is_in(latest.folder)]
-    if not training.folder:
-        return beside
     moved = latest in named and latest.number == training.number and not any(each.ended for each in beside)
     return [*own, *without(beside, own)] if moved else own
 
@@ -427,7 +424,7 @@ def _may_be_own(training: Training, location: str, record: Record, *, alone: boo
 
     `alone`: whether no other training has a manifest nearby.
     """
-    inside = bool(training.folder) and location.startswith(f"{training.folder}/")
+    inside = location.startswith(f"{training.folder}/")
     if location != record.latest:
         return inside and alone
-    return not training.folder or (record.latest_training == training.name and (inside or (training.number == 0 and alone)))
+    return record.latest_training == training.name and (inside or (training.number == 0 and alone))

@@ -56,11 +56,11 @@ def test_load_finds_the_latest_intact_checkpoint_of_its_folder(rendezvous, tmp_p
         state = {"weight": torch.zeros(1)}
         return checkpoint.load(state, generators=True, **options), state["weight"].item()
 
-    assert loaded() == (0, 0)
+    assert loaded(folder=tmp_path / "a") == (0, 0)
     for folder, step in [("a", 1), ("a", 2), ("a", 3), ("b", 4)]:
         checkpoint.save({"weight": torch.tensor([float(step)])}, tmp_path / folder, step)
     assert loaded(folder=tmp_path / "a") == (3, 3)
-    with pytest.raises(ConfigError, match=r"second call of checkpoint\.load needs folder="):
+    with pytest.raises(ConfigError, match="needs folder="):
         loaded()
     assert loaded(folder=tmp_path / "c") == (0, 0)
     rendezvous.discard(3)
@@ -70,9 +70,9 @@ def test_load_finds_the_latest_intact_checkpoint_of_its_folder(rendezvous, tmp_p
 
 def test_a_program_that_chooses_its_samples_must_choose_whether_generators_resume(tmp_path):
     state = {"weight": torch.zeros(1)}
-    with pytest.raises(ConfigError, match="pass generators=True"):
+    with pytest.raises(ConfigError, match="Pass generators=True"):
         checkpoint.steps(state, tmp_path, total=2, every=1)
-    with pytest.raises(ConfigError, match="pass generators=True"):
+    with pytest.raises(ConfigError, match="Pass generators=True"):
         checkpoint.load(state, folder=tmp_path)
     assert not any(tmp_path.iterdir())
 

@@ -289,6 +289,9 @@ def test_a_step_that_reads_the_loader_itself_gets_one_warning(endpoints, tmp_pat
     assert Job(endpoints, tmp_path, fit, module=module).run().output.count("samples are not tracked") == warnings
 
 
+EPOCH_STEPS = len(DataLoader(tiny.samples(), 80))
+
+
 class Interrupted(OneBatch):
     def training_step(self, dataloader_iter):
         if self.global_step == int(os.environ.get("CRASH", "-1")):
@@ -296,14 +299,15 @@ class Interrupted(OneBatch):
         return super().training_step(next(dataloader_iter)[0])
 
 
-def test_a_step_that_reads_the_loader_itself_resumes_within_an_epoch_only_with_consent(endpoints, tmp_path):
+@pytest.mark.parametrize("step", [1, EPOCH_STEPS], ids=["first step", "last step"])
+def test_a_step_that_reads_the_loader_itself_resumes_within_an_epoch_only_with_consent(endpoints, tmp_path, step):
     job = Job(endpoints, tmp_path, fit, module=Interrupted, every=1)
-    job.run(variables={"CRASH": "1"}, fails=True)
+    job.run(variables={"CRASH": str(step)}, fails=True)
     assert "refusing a resume within an epoch" in job.run(fails=True).output
-    assert "resuming after step 1" in job.run(variables={"RAFTKV_UNVERIFIED": "samples"}).output
+    assert f"resuming after step {step}" in job.run(variables={"RAFTKV_UNVERIFIED": "samples"}).output
 
 
 def test_a_step_that_reads_the_loader_itself_resumes_after_an_epoch(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, fit, module=Interrupted)
-    job.run(variables={"CRASH": str(-(-len(tiny.samples()) // 80) + 1)}, fails=True)
+    job.run(variables={"CRASH": str(EPOCH_STEPS + 1)}, fails=True)
     assert "resuming after step" in job.run().output

@@ -275,3 +275,18 @@ def drawing_and_staying():
 def test_loop_that_draws_its_batches_trains_the_same_with_workers_that_stay(rehearse):
     verdict = rehearse(drawing_and_staying, "kill", at=3, steps=6)["kill"]
     assert (verdict.result.name, verdict.resumed_after) == ("SAME", 3)
+
+
+def reshuffling_with_noise(notice=0):
+    torch.manual_seed(0)
+    order = []
+    for step in checkpoint.steps({"weight": torch.zeros(1)}, "saved", total=6, every=3, generators=True):
+        order = order or torch.randperm(6, generator=torch.Generator().manual_seed(0)).tolist()
+        note("sample", order[step] + torch.rand(1).item())
+        if step + 1 == notice:
+            signal.raise_signal(signal.SIGTERM)
+
+
+def test_loop_whose_shuffle_has_its_own_generator_also_continues_its_other_draws(endpoints, tmp_path):
+    job, undisturbed = (Job(endpoints, tmp_path / name, reshuffling_with_noise) for name in "ab")
+    assert job.run(notice=3).of("sample") + job.run().of("sample") == undisturbed.run().of("sample")

@@ -50,7 +50,7 @@ def two_models(total, tree=None):
     models = {name: torch.nn.Linear(2, 1) for name in ("generator", "critic")}
     optimizers = {name: torch.optim.Adam(model.parameters(), lr=0.1) for name, model in models.items()}
     state = {name: checkpoint.state_of(models[name], optimizers[name]) for name in models}
-    for step in range(0 if tree else checkpoint.load(state, generators=True), total):
+    for step in range(0 if tree else checkpoint.load(state, folder="checkpoints", generators=True), total):
         note("step", step)
         for name, model in models.items():
             optimizers[name].zero_grad()
@@ -87,6 +87,6 @@ def evaluating_now_and_then(tree=None, crash=None, **options):
 def test_a_loop_whose_generators_were_guessed_continues_exactly(release, endpoints, tmp_path):  # noqa: F811
     job = Job(endpoints, tmp_path / "job", evaluating_now_and_then)
     job.run(tree=release, crash=12, fails=True)
-    assert "pass generators=True" in job.run(fails=True).output
+    assert "Pass generators=True" in job.run(fails=True).output
     undisturbed = Job(endpoints, tmp_path / "undisturbed", evaluating_now_and_then).run(generators=True)
     assert job.run(generators=True).weights == undisturbed.weights

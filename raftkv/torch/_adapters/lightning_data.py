@@ -124,7 +124,7 @@ class TrainingData:
             "a resume within an epoch, because samples are not tracked for training_step(dataloader_iter). If each call takes"
             f" exactly one batch, or if samples may be repeated or skipped, {way_out([SAMPLES])}"
         )
-        if self.resumed is not None and self.resumed.epoch_step and not self.resumed.epoch_end_due:
+        if self.resumed is not None and self.resumed.epoch_step:
             raise ConfigError(f"refusing {text}")
         log_once(f"WARNING: raftkv will refuse {text}")
 

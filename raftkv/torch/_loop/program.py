@@ -132,8 +132,6 @@ class Program:
     """As in `Request`, of all that have begun."""
     steps: int = 0
     """Of those that have ended. The cluster gets the sum, because the steps of a job must increase."""
-    loads: int = 0
-    """Calls of `checkpoint.load` without a folder."""
     moved_entries: dict[frozenset[str], Any] = field(default_factory=dict)
     """The `MovedEntries` from `checkpoint.load` for `checkpoint.save`, by the keys of the state."""
     records: dict[str, Record] = field(default_factory=dict)

@@ -45,7 +45,7 @@ def choose_checkpoint(training: Training, record_of: Callable[[str], Record], ea
         return choice
     choice = _continuing(choice, replace(training, job=earlier), record_of(earlier))
     if not choice.usable and training.number == 0:
-        raise ConfigError(f"cannot resume from job {earlier}: it has no checkpoint in {training.folder or 'the cluster'}")
+        raise ConfigError(f"cannot resume from job {earlier}: it has no checkpoint in {training.folder}")
     return choice
 
 
@@ -87,7 +87,7 @@ def find_checkpoint(
 
     def decide() -> tuple[Choice, bool, str]:
         choice = choose_first()
-        if choice.usable or choice.plain or choice.abandoned or not training.folder:
+        if choice.usable or choice.plain or choice.abandoned:
             return choice, False, training.folder
         return choice, _note_others(training, choice, patterns), training.folder
 
