@@ -18,6 +18,7 @@ class Stopping(StrEnum):
     """All wait for other ranks."""
     ORPHANED = auto()
     """Their agent was killed. They are not lost, so a save may still count on them."""
+    ORPHANED_WAITING = auto()
 
 
 class StopKeys:

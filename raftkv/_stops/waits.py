@@ -34,7 +34,7 @@ class Waits:
         """Call it every POLL_S, after `poll_files`. Returns whether they only wait."""
         places = {} if self._observers is None else self._observers.waits(running, POLL_S)
         waiting = all(map(places.get, running))
-        seen = places, self._files.output  # a loop of writes is always seen in the same line
+        seen = places, self._files.output  # a daemon thread or a child may write a log
         self._still_polls = self._still_polls + 1 if waiting and seen == self._seen else 0
         self._seen, self._polls = seen, self._polls + 1
         if file := self.written(OPEN_FILE_S):

@@ -1,12 +1,12 @@
 """Reads whether a worker only waits for other ranks. It runs inside the worker, under the rules of `sitecustomize`.
 
-    a thread                                                      waits if
+    the main thread                                               waits if
     is in a call of torch.distributed                             always
-    is in a call that can wait for gloo, such as `backward`       it is blocked in the kernel
-    is anywhere else, and a group is on a device                  it does no known work on the host, and is not in `time.sleep`
+    is in a call that can wait for gloo, such as `backward`       it is blocked in the kernel, and stays in that one call
+    is anywhere else, and a group is on a device                  it stays in one call, which is no known work on the host
 
-The last row cannot tell a stalled device from a long call of C code, so the agent also requires that nothing moves.
-Other threads count if Python would wait for them at its exit, unless they are idle.
+The last row cannot tell a stalled device from a long call of C code. Other threads count if Python would wait for them at its exit:
+they must be blocked, and use no CPU time.
 """
 # ruff: noqa: SLF001 (`threading.enumerate` would take a lock)
 
@@ -25,18 +25,43 @@ PYTHONS_SLEEP = [b"0x1", b"0x1"]
 """CLOCK_MONOTONIC and TIMER_ABSTIME. Libraries that poll a device sleep for relative times."""
 
 
+class _Probe:
+    """Tells one long call of the main thread from a loop of short ones, which samples may always find in the same line."""
+
+    def __init__(self) -> None:
+        self._pending: set[bool] = set()
+        self._count = 0
+
+    def read(self) -> int:
+        """A number that has changed if that thread has run bytecode since the last call."""
+        if not self._pending:
+            self._count += 1
+            self._pending.add(True)
+            ctypes = sys.modules["ctypes"]  # torch imports it
+            # Python makes this call before the thread's next bytecode. A function of C cannot swallow a signal handler's exception.
+            if ctypes.pythonapi.Py_AddPendingCall(ctypes.pythonapi.PySet_Clear, ctypes.py_object(self._pending)):
+                self._pending.clear()
+        return self._count
+
+
+_PROBE = _Probe()
+
+
 def wait_of(main: int, calls_of: "Callable[[int], Calls]", collectives: "Any") -> str:
     """A text that stays equal while the worker waits at one place; empty: it works."""
     places = []
     for ident, thread in list(sys.modules["threading"]._active.items()):
         if ident == main or not thread.daemon:
             reading = collectives.read(calls_of(ident), recorder=False)
-            kernel = _state_in_kernel(
-                getpid() if ident == main else thread.native_id
-            )  # older Pythons keep that id after a fork
+            task = getpid() if ident == main else thread.native_id  # older Pythons keep that id after a fork
+            kernel = _state_in_kernel(task)
             if not _waits(reading, kernel) and (ident == main or kernel != "locked"):
                 return ""
-            places.append((reading["stack"], [each["sequence"] for each in reading.get("groups", ())]))
+            if ident != main:
+                progress = _cpu_ticks(task)
+            else:  # torch's own waits may poll in Python
+                progress = 0 if reading["blocked"] or reading["initializing"] else _PROBE.read()
+            places.append((reading["stack"], progress, [each["sequence"] for each in reading.get("groups", ())]))
     return str(places) if places else ""
 
 
@@ -56,6 +81,10 @@ def _state_in_kernel(thread: int) -> str:
     sleeps_briefly = b"nanosleep" in function and _read(thread, "syscall").split()[1:3] != PYTHONS_SLEEP
     is_running = _read(thread, "stat").rpartition(b") ")[2].startswith(b"R")
     return "polling" if sleeps_briefly or is_running or b"poll" in function else ""
+
+
+def _cpu_ticks(thread: int) -> int:
+    return sum(map(int, _read(thread, "stat").rpartition(b") ")[2].split()[11:13]))
 
 
 def _read(thread: int, name: str) -> bytes:

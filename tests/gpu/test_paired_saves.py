@@ -28,7 +28,10 @@ def test_drawn_saves_are_as_safe_as_under_torch(tmp_path_factory, endpoints, sub
 
 @pytest.mark.exhaustive
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("name", ["PAUSE_BETWEEN_FILES", "PWRITE", "PWRITE_IN_THREAD", "PAUSE_IN_THREAD", "LINES"])
+@pytest.mark.parametrize(
+    "name",
+    ["PAUSE_BETWEEN_FILES", "PWRITE", "PWRITE_IN_THREAD", "PAUSE_IN_THREAD", "LINES", "PREDICTIONS", "PREDICTIONS_IN_THREAD"],
+)
 def test_save_completes_as_under_torch_when_another_node_fails(tmp_path, endpoints, name):
     pair = pairs.run_pair(getattr(pairs, name)._replace(process_group="nccl"), tmp_path, endpoints)
     assert pair.torch.saved

@@ -99,6 +99,8 @@ PWRITE = Scenario(save="pwrite", save_s=45)
 PWRITE_IN_THREAD = PWRITE._replace(saves_in="thread")
 PAUSE_IN_THREAD = PAUSE_BETWEEN_FILES._replace(saves_in="thread")
 LINES = Scenario(save="lines", save_s=12)
+PREDICTIONS = Scenario(save="predictions", save_s=12)
+PREDICTIONS_IN_THREAD = PREDICTIONS._replace(saves_in="thread")
 LONG_HANDLER = Scenario(backend="c10d", shutdown_timeout_s=120, saves_in="handler", save_s=40)
 
 

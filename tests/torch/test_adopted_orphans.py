@@ -44,6 +44,13 @@ with open("last.pt" if os.environ["RANK"] == sys.argv[1] else os.devnull, "wb", 
 print("has saved")
 dist.destroy_process_group()
 """
+STALLS = """
+import os, torch, torch.distributed as dist
+if os.environ["TORCHELASTIC_RESTART_COUNT"] == "0":
+    dist.init_process_group("gloo")
+    print("worker", os.getpid())
+    dist.recv(torch.ones(1), 1 - dist.get_rank())
+"""
 PLAIN = ("restarts=1", "saves.py")
 FORKED = ("restarts=1,preload=ftplib", "-m raftkv.preloaded saves.py")
 
@@ -235,3 +242,13 @@ def test_output_of_killed_agents_ends_with_their_workers_although_those_leave_a_
         return found & {each.log for each in both}
 
     until(lambda: not writers(), timeout_s=30)
+
+
+@exhaustive
+def test_job_restarts_if_the_orphans_and_all_other_workers_only_wait(unchanged):
+    (unchanged.folder / "stalls.py").write_text(STALLS)
+    master, killed = unchanged.both(STATIC, "restarts=1", program="stalls.py")
+    orphan = worker_of(killed)
+    killed.process.kill()
+    assert outcome([master, unchanged.start(STATIC, 1, "restarts=1", program="stalls.py")]) == "exit 0; exit 0"
+    assert not is_alive(orphan)

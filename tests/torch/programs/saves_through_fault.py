@@ -57,6 +57,16 @@ def write_lines():
             pass
 
 
+def predict():
+    """Computes in one line, and writes only at the end."""
+    note("wrote")
+    wait_for_fault()
+    end, inputs = time.perf_counter() + PLAN.save_s, torch.ones(600, 600)
+    while torch.mm(inputs, inputs) is not None and time.perf_counter() < end:
+        pass
+    write("predictions.pt", 1)
+
+
 def collect_shards():
     shard = torch.ones(8, device=DEVICE)
     wait_for_fault()
@@ -89,6 +99,8 @@ def save():
                 write(f"optimizer{number}.pt", 4)
         case "lines":
             write_lines()
+        case "predictions":
+            predict()
         case "gather" | "recv":
             write("config.pt", 1)
             collect_shards()
