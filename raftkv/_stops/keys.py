@@ -18,7 +18,6 @@ class Stopping(StrEnum):
     """All wait for other ranks."""
     ORPHANED = auto()
     """Their agent was killed. They are not lost, so a save may still count on them."""
-    ORPHANED_WAITING = auto()
 
 
 class StopKeys:

@@ -2,7 +2,6 @@
 
     event                                              the reaper
     its input ends while workers run                   puts a key (keys.py), for which the other nodes wait
-    another node's workers only wait                   shows in that key whether the orphans do too
     a new world forms, and no agent has a key          stops the orphans when they only wait, or at write_timeout
     the orphans end, or another launch has the port    exits
 
@@ -211,24 +210,13 @@ class Reaping:
             self._lease = node_lease(self._client, self._options.ttl, self._options.disconnect_grace_s)
             await self._lease.open()
         own, others = await self._keys.read(self._lease.id)
-        do_wait = others[Stopping.WAITING] and await asyncio.to_thread(self._do_orphans_wait)
-        if own is not (state := Stopping.ORPHANED_WAITING if do_wait else Stopping.ORPHANED):
-            await self._keys.set(self._lease.id, state)
+        if own is None:
+            await self._keys.set(self._lease.id, Stopping.ORPHANED)
         return others
-
-    def _do_orphans_wait(self) -> bool:
-        """Watches them anew, for as long as an agent would."""
-        state = waits.Waits(self._observers)
-        for _ in range(int(waits.STILL_S / waits.POLL_S) + 2):
-            state.poll_files(running := self._orphans.running())
-            if state.poll(running):
-                return True
-            time.sleep(waits.POLL_S)
-        return False
 
     async def _is_awaited(self, others: Counter[Stopping]) -> bool:
         status = await self._client.rendezvous(self._options.job).status()
-        return status.token > self._token and others.keys() <= {Stopping.ORPHANED, Stopping.ORPHANED_WAITING}
+        return status.token > self._token and others.keys() <= {Stopping.ORPHANED}
 
 
 def _close(stream: TextIO) -> None:

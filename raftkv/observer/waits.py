@@ -1,9 +1,9 @@
 """Reads whether a worker only waits for other ranks. It runs inside the worker, under the rules of `sitecustomize`.
 
-    the main thread                                               waits if
+    the main thread                                               waits while it stays in that one call
     is in a call of torch.distributed                             always
-    is in a call that can wait for gloo, such as `backward`       it is blocked in the kernel, and stays in that one call
-    is anywhere else, and a group is on a device                  it stays in one call, which is no known work on the host
+    is in a call that can wait for gloo, such as `backward`       if it is blocked in the kernel
+    is anywhere else, and a group is on a device                  if that is no known work on the host, and no `time.sleep`
 
 The last row cannot tell a stalled device from a long call of C code. Other threads count if Python would wait for them at its exit:
 they must be blocked, and use no CPU time.
@@ -59,8 +59,8 @@ def wait_of(main: int, calls_of: "Callable[[int], Calls]", collectives: "Any") -
                 return ""
             if ident != main:
                 progress = _cpu_ticks(task)
-            else:  # torch's own waits may poll in Python
-                progress = 0 if reading["blocked"] or reading["initializing"] else _PROBE.read()
+            else:
+                progress = 0 if reading["initializing"] else _PROBE.read()  # a rendezvous polls in Python
             places.append((reading["stack"], progress, [each["sequence"] for each in reading.get("groups", ())]))
     return str(places) if places else ""
 

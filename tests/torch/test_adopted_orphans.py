@@ -245,10 +245,10 @@ def test_output_of_killed_agents_ends_with_their_workers_although_those_leave_a_
 
 
 @exhaustive
-def test_job_restarts_if_the_orphans_and_all_other_workers_only_wait(unchanged):
+def test_write_timeout_restarts_a_job_whose_orphans_and_other_workers_all_wait(unchanged):
     (unchanged.folder / "stalls.py").write_text(STALLS)
-    master, killed = unchanged.both(STATIC, "restarts=1", program="stalls.py")
+    master, killed = unchanged.both(STATIC, adopt := "restarts=1,write_timeout=3", program="stalls.py")
     orphan = worker_of(killed)
     killed.process.kill()
-    assert outcome([master, unchanged.start(STATIC, 1, "restarts=1", program="stalls.py")]) == "exit 0; exit 0"
+    assert outcome([master, unchanged.start(STATIC, 1, adopt, program="stalls.py")]) == "exit 0; exit 0"
     assert not is_alive(orphan)

@@ -120,7 +120,7 @@ class Stops:
                     self._lease = lease
                     await self._keys.set(lease, state)
                 published, others = await self._keys.read(lease)
-                self._all_wait = {published, *others} - {Stopping.ORPHANED_WAITING} == {Stopping.WAITING}
+                self._all_wait = {published, *others} == {Stopping.WAITING}
                 self._status = await self._client.rendezvous(participant.job).status()
             except LeaseNotFoundError:
                 self._is_lost = True
