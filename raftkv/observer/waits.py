@@ -57,10 +57,9 @@ def wait_of(main: int, calls_of: "Callable[[int], Calls]", collectives: "Any") -
             kernel = _state_in_kernel(task)
             if not _waits(reading, kernel) and (ident == main or kernel != "locked"):
                 return ""
-            if ident != main:
-                progress = _cpu_ticks(task)
-            else:
-                progress = 0 if reading["initializing"] else _PROBE.read()  # a rendezvous polls in Python
+            progress = _cpu_ticks(task) if ident != main else _PROBE.read()
+            if ident == main and reading["initializing"]:  # a rendezvous polls in Python
+                progress = 0
             places.append((reading["stack"], progress, [each["sequence"] for each in reading.get("groups", ())]))
     return str(places) if places else ""
 
