@@ -83,7 +83,7 @@ def test_they_pass_a_crash_a_hang_a_death_and_a_notice(last_release, old, tmp_pa
         (tmp_path / "end").touch()
         assert (start("c").wait(), first.wait()) == (0, 0)
         assert first.said("OSError: no file")
-        assert first.said("1 rank waited in a collective for rank 1 ")
+        assert first.said("1 rank waited in a collective.* rank 1 on")  # for 0.9 on torch 2.16, only a suspect
         ends = [end_of(each) for each in client.rendezvous("mixed").history().rounds]
         assert [each.kind for each in ends] == [End.WORKER_FAILED, End.WORKER_FAILED, End.DIED, End.LEFT, End.SUCCEEDED]
-        assert [start(node, is_new=True).wait() for node in "ab"] == [1, 0]  # a second launch, and a node that was lost
+        assert [start(node, is_new=True).wait() for node in "ab"] == [1, 1]  # neither has run anything

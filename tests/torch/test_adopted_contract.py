@@ -64,12 +64,12 @@ def test_nodes_may_have_different_arguments(unchanged, adopt):
 @exhaustive
 def test_killed_agent_is_replaced_only_by_its_own_command(unchanged):
     program = "--no-python ./train --node-rank {rank}"
-    master, killed = unchanged.running(RESTARTING, program=program)
+    master, killed = unchanged.running(RESTARTING, "write_timeout=0", program=program)
     killed.kill()
-    other = unchanged.start(f"{RESTARTING} --rdzv_conf timeout=8", 1, program=OTHER_PROGRAM)
+    other = unchanged.start(f"{RESTARTING} --rdzv_conf timeout=8", 1, "write_timeout=0", program=OTHER_PROGRAM)
     assert outcome([other]) == "exit 1"
     assert other.said("timed out after 8 s, waiting .* another script or other arguments at --node-rank 1")
-    replacement = unchanged.start(RESTARTING, 1, program=program)
+    replacement = unchanged.start(RESTARTING, 1, "write_timeout=0", program=program)
     master.until_ran(2)
     unchanged.touch("end")
     assert outcome([master, replacement]) == "0/2 0/2 exit 0; 1/2 exit 0"
@@ -77,8 +77,8 @@ def test_killed_agent_is_replaced_only_by_its_own_command(unchanged):
 
 @exhaustive
 def test_second_agent_of_a_rank_takes_over_when_the_first_is_lost(unchanged):
-    master, first = unchanged.running(RESTARTING)
-    second = unchanged.start(RESTARTING, 1)
+    master, first = unchanged.running(RESTARTING, "write_timeout=0")
+    second = unchanged.start(RESTARTING, 1, "write_timeout=0")
     second.until_said("has --node-rank 1, and is not lost")
     first.kill()
     master.until_ran(2)

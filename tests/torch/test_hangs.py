@@ -99,7 +99,8 @@ def cli(on, *arguments):
     ],
 )
 def test_last_lines_of_every_node_name_the_awaited_rank_or_none(on, program, variables, expected):
-    for launcher in start(on, program, **variables):
+    ours = "write_timeout=5" if "TIMEOUT_S" in variables else ""  # these workers would go on for minutes
+    for launcher in start(on, program, ours=ours, **variables):
         assert re.search(expected, last_lines(launcher))
 
 
