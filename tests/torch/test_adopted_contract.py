@@ -1,10 +1,12 @@
 """The same launch under torch's own backend and adopted: beside another launch, in a shell loop, and on unusual machines."""
 
+import asyncio
 import os
 import signal
 
 import pytest
 
+from raftkv.torch._adopt.master import master_ended
 from tests.harness.namespaces import needs_namespaces, with_hosts
 from tests.torch.adoption import C10D, STATIC, outcome
 from tests.torch.agents import CLOCK, TORCHRUN
@@ -235,3 +237,24 @@ def test_master_of_a_job_that_recovers_prints_no_rounds(unchanged):
     node = unchanged.start("--standalone", 0, "restarts=1", "! once")
     assert outcome([node]) == "0/1 0/1 exit 0"
     assert not node.said("the last rounds")
+
+
+@pytest.mark.parametrize("has_member", [False, True], ids=["next master", "next store"])
+async def test_new_store_at_the_port_is_the_same_master_only_beside_its_member(has_member):
+    connections = asyncio.Queue()
+    store = await asyncio.start_server(lambda _, writer: connections.put_nowait(writer), "127.0.0.1", 0)
+    member = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
+    ports = [each.sockets[0].getsockname()[1] for each in (store, member)]
+    async with store, member, asyncio.TaskGroup() as tasks:
+        ended = tasks.create_task(master_ended("127.0.0.1", *ports, 60))
+        first = await connections.get()
+        if not has_member:
+            member.close()
+        first.close()
+        reconnected = tasks.create_task(connections.get())
+        done, (pending,) = await asyncio.wait([ended, reconnected], return_when=asyncio.FIRST_COMPLETED)
+        pending.cancel()
+        store.close_clients()
+        if reconnected in done:
+            reconnected.result().close()
+    assert (reconnected in done) == has_member

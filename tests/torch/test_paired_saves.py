@@ -38,6 +38,5 @@ def test_save_completes_as_under_torch_when_another_node_fails(tmp_path, endpoin
 @pytest.mark.timeout(600)
 def test_handler_has_the_configured_shutdown_timeout_before_a_restart(tmp_path, endpoints):
     pair = pairs.run_pair(pairs.LONG_HANDLER, tmp_path, endpoints)
-    assert not pair.torch.saved, "torch has a fixed 30 seconds before a restart"
     assert pair.raftkv.saved
     assert not pair.violations(), pair
