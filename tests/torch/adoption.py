@@ -7,8 +7,6 @@ import signal
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from torch.distributed.elastic.rendezvous import dynamic_rendezvous
-
 from raftkv.testing.ports import Ports
 from tests.embed.leftovers import processes_with, until
 from tests.torch.agents import TORCHRUN, Agent, agents, wait_until
@@ -17,10 +15,14 @@ from tests.torch.launches import SCRIPT
 GLOO = Path(__file__).parent / "programs" / "adopted.py"
 STATIC = "--nnodes 2 --node_rank {rank} --master_addr 127.0.0.1 --master_port {port}"
 C10D = "--nnodes 2 --rdzv_backend c10d --rdzv_endpoint 127.0.0.1:{port} --rdzv_conf is_host={is_host} --local_addr {address}"
-ADDRESSES = ("127.0.0.10", "127.0.0.9", "127.0.0.99")
-"""In c10d's order, which depends on the version of torch."""
-if hasattr(dynamic_rendezvous, "_natural_sort_key"):
-    ADDRESSES = ("127.0.0.9", "127.0.0.10", "127.0.0.99")
+
+
+def address_of(rank):
+    """In c10d's order, which depends on the version of torch."""
+    from torch.distributed.elastic.rendezvous import dynamic_rendezvous  # noqa: PLC0415  # all suites import this module
+
+    ends = (9, 10, 99) if hasattr(dynamic_rendezvous, "_natural_sort_key") else (10, 9, 99)
+    return f"127.0.0.{ends[rank]}"
 
 
 class Node(Agent):
@@ -58,7 +60,7 @@ class Nodes(ExitStack):
         self._started += 1
         name = f"{self._started}-node{rank}"
         arguments = shlex.split(
-            f"{form} {program}".format(rank=rank, port=self.port, is_host=rank == 0, address=ADDRESSES[rank])
+            f"{form} {program}".format(rank=rank, port=self.port, is_host=rank == 0, address=address_of(rank))
         )
         environment = {"RAFTKV_ADOPT": adopt, "LAUNCHER": name, "WORK": work, "TMPDIR": str(self.folder), **variables}
         node = Node(name, arguments, folder=self.folder, environment=environment, launcher=launcher)
