@@ -18,7 +18,7 @@ from raftkv.server.storage.engine import Table
 from raftkv.server.storage.log import LogStore
 from raftkv.server.storage.rocks import RocksEngine
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
-from tests.surface.releases import RELEASES, ROOT, process_of, python
+from tests.surface.releases import RELEASES, ROOT, join, process_of, python
 
 V07, V08 = "ea45ba87", "bf498e7b"
 SETTINGS = pb.JobSettings(min_nodes=1, max_nodes=1)
@@ -52,12 +52,6 @@ def indexes(node):
     """The applied and the last one on the disk."""
     with closing(RocksEngine(node.data)) as engine:
         return decode_applied(engine.get(Table.STATE, APPLIED_ROW))[0], LogStore.open(engine).last_index()
-
-
-def join(client, job):
-    """Without this version's Participant, which rejects older rules."""
-    request = pb.JoinRequest(job=job, node="a", incarnation="1", lease=client.lease_grant(600).ID, settings=SETTINGS)
-    return client.call(change("Join"), request).standing
 
 
 def kill_after_a_join(cluster, node):

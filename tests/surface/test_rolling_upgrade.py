@@ -14,7 +14,7 @@ from raftkv.pb.rendezvous import JobSettings
 from raftkv.pb.update import Change, UpdateRequest
 from raftkv_chaos.rigs.calls import Failure
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
-from tests.surface.releases import process_of, python
+from tests.surface.releases import process_of, python, wait_for_job_rules
 
 ROOT_USER = {"user": "root", "password": "secret", "timeout": 120}
 OPTIONS = {"snapshot-count": "40", "snapshot-catchup-entries": "20", "bcrypt-cost": "4", "corrupt-check-time": "1s"}
@@ -174,6 +174,7 @@ async def test_a_rolling_upgrade_under_load_loses_nothing(last_release, tmp_path
     for node in cluster.nodes:
         node.process = process_of(last_release, cluster, node)
     with cluster:
+        await asyncio.to_thread(wait_for_job_rules, cluster)
         async with Client(cluster.endpoints, timeout=120) as client:
             revision = (await client.put("/large", "x" * 20_000)).header.revision
             await client.user_add("root", ROOT_USER["password"])

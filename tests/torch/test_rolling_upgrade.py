@@ -8,7 +8,7 @@ from raftkv.client import BlockingClient
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from tests.surface.conftest import last_release  # noqa: F401  # a fixture
-from tests.surface.releases import ROOT, environment_of, process_of
+from tests.surface.releases import ROOT, environment_of, process_of, wait_for_job_rules
 from tests.torch.agents import Agent, agents, wait_until
 
 PROGRAM = Path(__file__).parent / "programs/until_notice.py"
@@ -33,6 +33,7 @@ def test_jobs_of_both_versions_keep_their_processes_and_checkpoints(last_release
     for node in cluster.nodes:
         node.process = process_of(last_release, cluster, node)
     with cluster, BlockingClient(cluster.endpoints, timeout=60) as client:
+        wait_for_job_rules(cluster)
         jobs = {client.rendezvous(name): torchrun(name, tree, cluster, tmp_path) for name, tree in trees.items()}
         with agents(*jobs.values()):
             for node in cluster.nodes:
