@@ -108,9 +108,10 @@ $(VENV)/.run: $(BIN)/uv pyproject.toml
 	@$(call install,$(VENV),-e .)
 	@touch $@
 
-# Clients of etcd that tests run unchanged and whose dependencies go with nothing else, and Debian's etcdctl, etcd, promtool and nginx.
+# Clients of etcd that tests run unchanged and whose dependencies go with nothing else, and Debian's etcdctl, etcd, promtool, nginx and Redis.
 CLIENTS_PYTHON ?= /usr/bin/python3# Debian's, because their grpcio has wheels up to Python 3.12
-DOWNLOAD = apt-get download -qq etcd-client etcd-server nginx && { apt-get download -qq promtool 2>/dev/null || apt-get download -qq prometheus; }
+DOWNLOAD = apt-get download -qq etcd-client etcd-server nginx redis-server redis-tools libatomic1 libjemalloc2 liblzf1 \
+  && { apt-get download -qq promtool 2>/dev/null || apt-get download -qq prometheus; }
 $(VENV)/clients/.done: $(BIN)/uv tests/etcd_clients/requirements.txt make/environments.mk
 	$(CLIENTS_PYTHON) -m venv --without-pip $(VENV)/clients
 	$(call install,$(VENV)/clients,-r tests/etcd_clients/requirements.txt)

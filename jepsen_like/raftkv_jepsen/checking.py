@@ -1,18 +1,24 @@
-"""Checks a history from a file, which may be meant for another model, be malformed, or have two readings."""
+"""Checks a history from a file, which may be meant for another model, be malformed, or have two readings.
+
+The order of the events, independent keys and reads of null can each be read in two ways. Unless the user has chosen one, a verdict
+stands only if both give it.
+"""
 
 from bisect import bisect_left
-from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 
 from raftkv_jepsen.checkers import CHECKERS, CheckRequest
 from raftkv_jepsen.coverage import require_response, skipped_by
 from raftkv_jepsen.custom_model import check_custom, load_model
+from raftkv_jepsen.doubts import reject_other_types, unanswered_reads
 from raftkv_jepsen.errors import HistoryError, JepsenError, ModelError
 from raftkv_jepsen.formats import independent, jepsen
 from raftkv_jepsen.history import History, LoadedHistory
+from raftkv_jepsen.linearizability.check import BEYOND_MEMORY
 from raftkv_jepsen.models import MODELS, Model
 from raftkv_jepsen.order import by_time, find_contradiction
-from raftkv_jepsen.verdict import HistoryVerdict, Validity, Verdict, with_history
+from raftkv_jepsen.verdict import Finding, HistoryVerdict, Validity, Verdict, with_history
 
 _MALFORMED = (TypeError, ValueError, LookupError, AttributeError)
 """The exceptions of a checker for a nested value of the wrong shape."""
@@ -29,38 +35,60 @@ def find_model(model: object) -> str | Model:
     return model.name if type(model) in MODELS.values() else model
 
 
-def check_in_order(
-    model: str | Model, request: CheckRequest, *, by_key: bool | None, warn: Callable[[str], None], strict: bool
-) -> HistoryVerdict:
-    """Checks the events in their order. Times that contradict it only cause a warning, because the clocks may be skewed.
-
-    The command is not `strict`: scripts rely on its exit code for rounds whose times restart, and those look like a concatenation.
+def judge(model: str | Model, request: CheckRequest, *, by_key: bool | None) -> HistoryVerdict:
+    """Returns the verdict. If that is `unknown`, a finding has the reason. `by_key`: see `_check_by_key`.
 
     Raises:
-        JepsenError: as `_check_by_key`, or with `strict`, the times of a concatenation of logs give the opposite verdict.
+        JepsenError: the history is invalid or ambiguous, or not one for this model.
     """
-    history = request.history
-    has_chosen_order = isinstance(history, LoadedHistory) and history.has_chosen_order
-    found = None if has_chosen_order else find_contradiction(history.events, allow_jitter=history.format in jepsen.FORMATS)
-    if found is None:
-        return _check_by_key(model, request, by_key=by_key)
-    problem = f"time goes back at {history.lines()[found.position]}{', as in concatenated logs' * found.is_concatenation}"
-    advice = "pass --order time if all times come from one clock, or --order lines if the lines are in real-time order"
-    verdict = _check_by_key(model, request, by_key=by_key)
-    if strict and found.is_concatenation and verdict.validity is not Validity.UNKNOWN:
-        other = _validity_by_time(model, request, by_key=by_key)
-        if other not in {verdict.validity, Validity.UNKNOWN}:
-            raise HistoryError(f"{problem}, and the verdict is {verdict.validity} by lines but {other} by time: {advice}")
-    warn(f"{problem}, but the verdict follows the order of the lines: {advice}")
+    verdict = _check_in_order(model, request, by_key=by_key)
+    if verdict.validity is Validity.VIOLATION:
+        reject_other_types(model, verdict)
+        _reject_nil_reads(model, request, verdict)
+    elif unanswered := unanswered_reads(model, verdict.history):
+        return replace(verdict, validity=Validity.UNKNOWN, findings=[unanswered])
+    elif BEYOND_MEMORY in verdict.counts:
+        text = "the search needs more memory: raise --max-memory (max_memory in Python), or record fewer concurrent calls"
+        verdict.findings.append(Finding("memory limit", text))
+    elif verdict.validity is Validity.UNKNOWN:
+        verdict.findings.append(Finding("search limit", "the search reached its limit: try a higher --timeout or --max-steps"))
     return verdict
 
 
-def _validity_by_time(model: str | Model, request: CheckRequest, *, by_key: bool | None) -> Validity:
+def _check_in_order(model: str | Model, request: CheckRequest, *, by_key: bool | None) -> HistoryVerdict:
+    history = request.history
+    has_chosen_order = isinstance(history, LoadedHistory) and history.has_chosen_order
+    position = None if has_chosen_order else find_contradiction(history.events)
+    verdict = _check_by_key(model, request, by_key=by_key)
+    if position is None or verdict.validity is Validity.UNKNOWN:
+        return verdict
     try:
-        history = by_time(request.history, allow_untimed_faults=True)
-        return _check_by_key(model, replace(request, history=history), by_key=by_key).validity
-    except JepsenError:
-        return Validity.UNKNOWN
+        other = _check_by_key(model, replace(request, history=by_time(history)), by_key=by_key).validity
+    except HistoryError as error:
+        problem, advice = f"the events cannot be ordered by time ({error})", "pass joined logs as separate files"
+    else:
+        if other is verdict.validity:
+            return verdict
+        problem = f"the verdict is {verdict.validity} by lines but {other} by time"
+        advice = "pass --order time if all times come from one clock"
+    raise HistoryError(
+        f"time goes back at {history.lines()[position]}, and {problem}: {advice},"
+        " or pass --order lines if the lines are in real-time order"
+    )
+
+
+def _reject_nil_reads(model: str | Model, request: CheckRequest, verdict: HistoryVerdict) -> None:
+    """Only a field such as `index` suggests that an array follows Knossos, where such a read matches any value."""
+    history = verdict.history
+    if history.format != jepsen.JSON_ARRAY or (without := jepsen.without_nil_reads(history)) is history:
+        return
+    with suppress(ModelError):  # nothing else to check
+        if _check(model, replace(request, history=without)).validity is Validity.VIOLATION:
+            return
+    raise HistoryError(
+        "the verdict depends on whether a read of null means that no value was set: if so, save the events as JSON lines;"
+        " if it matches any value, as in Knossos, give those reads the type fail"
+    )
 
 
 def _check_by_key(model: str | Model, request: CheckRequest, *, by_key: bool | None) -> HistoryVerdict:

@@ -6,6 +6,7 @@ Exit codes: 0 the check passed; 1 it found a violation; 2 no result, or invalid 
 import os
 import sys
 from collections.abc import Callable
+from concurrent.futures import BrokenExecutor
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Any, Literal
@@ -15,15 +16,16 @@ import click
 from raftkv.clock import SystemClock
 from raftkv_cli.formats.terminal import echo
 from raftkv_cli.main import exit_on_signals_as_process_1
-from raftkv_cli.options.parameter_types import Seconds
+from raftkv_cli.options.parameter_types import Seconds, SizeType
 from raftkv_jepsen.benchmark import HEADING, measure
 from raftkv_jepsen.checkers import CHECKERS, CheckRequest
-from raftkv_jepsen.checking import check_in_order, find_model
+from raftkv_jepsen.checking import find_model, judge
 from raftkv_jepsen.errors import HistoryError, JepsenError
 from raftkv_jepsen.history import History, count_operations
 from raftkv_jepsen.linearizability.budget import Budget
+from raftkv_jepsen.linearizability.memory import MemoryLimit
 from raftkv_jepsen.testing import load_history, write_report
-from raftkv_jepsen.verdict import Validity, Verdict
+from raftkv_jepsen.verdict import Verdict
 from raftkv_jepsen.workers import worker_pool
 
 NO_RESULT = 2
@@ -35,6 +37,7 @@ CHECK_EXAMPLES = """
 \b
 Examples:
   raftkv-jepsen check history.jsonl --model cas-register --html report.html
+  raftkv-jepsen check run-1/ --model register --max-memory 2GiB
   raftkv-jepsen check client-1.jsonl client-2.jsonl --model counter:Counter
   raftkv-jepsen check history/store.jsonl --model etcd --log history/log.jsonl
 """
@@ -79,6 +82,11 @@ def cli() -> None:
 )
 @click.option("--max-steps", type=click.IntRange(min=1), help="Stop the search after this many steps of the model.")
 @click.option(
+    "--max-memory",
+    type=SizeType(),
+    help="Stop the search when it uses this much, such as 2GiB.  [default: half of what is available]",
+)
+@click.option(
     "--jobs",
     type=click.IntRange(min=1),
     help="Number of processes for histories with many keys.  [default: one per CPU; 1 for your own model]",
@@ -95,6 +103,7 @@ def check(  # noqa: PLR0917  (click passes them by name)
     log_file: Path | None,
     timeout: float,
     max_steps: int | None,
+    max_memory: int | None,
     jobs: int | None,
     html: Path | None,
     *,
@@ -103,7 +112,7 @@ def check(  # noqa: PLR0917  (click passes them by name)
 ) -> None:
     """Check the history in FILE: JSON lines, a JSON array, EDN, or a console log of Jepsen.
 
-    Several files are merged by time.
+    Several files, or those in the directory of a recorder, are merged by time.
     """
     clock = SystemClock()
     begun = clock.now()
@@ -115,10 +124,8 @@ def check(  # noqa: PLR0917  (click passes them by name)
     processes = jobs or cpus or 1
     parallel = processes > 1 and len(history.operations) >= MIN_PARALLEL_OPERATIONS
     with worker_pool(processes) if parallel else nullcontext() as executor:
-        request = CheckRequest(history, log_file, Budget(max_steps, timeout, clock), executor)
-        verdict = check_in_order(
-            found, request, by_key=independent, warn=lambda text: echo(f"Warning: {text}", err=True), strict=False
-        )
+        budget = Budget(max_steps, timeout, clock, MemoryLimit(max_memory, processes=processes if parallel else 1))
+        verdict = judge(found, CheckRequest(history, log_file, budget, executor), by_key=independent)
     if html is not None:
         write_report(verdict, html, title=", ".join(file.name for file in files))
     _show(verdict, verdict.history, clock.now() - begun)
@@ -151,8 +158,6 @@ def _show(verdict: Verdict, history: History, seconds: float) -> None:
         echo(f"  {finding}")
     if len(verdict.findings) > MAX_SHOWN:
         click.echo(f"  and {len(verdict.findings) - MAX_SHOWN} more")
-    if verdict.validity is Validity.UNKNOWN:
-        click.echo("  the search reached its limit: try a higher --timeout or --max-steps")
     if verdict.impossible is not None:
         click.echo(f"longest linearizable prefix: {count_operations(len(verdict.prefix))}")
     for part in history.skipped[:MAX_SHOWN]:
@@ -181,6 +186,9 @@ def _exit_code(act: Callable[[], object]) -> int:
         return NO_RESULT
     except (JepsenError, OSError) as error:
         echo(f"Error: {error}", err=True)
+        return NO_RESULT
+    except MemoryError, BrokenExecutor:  # a traceback would exit with 1, as a violation does
+        echo("Error: the check ran out of memory, or lost a process: check a shorter history, or lower --max-memory", err=True)
         return NO_RESULT
     except SystemExit as ended:
         return ended.code if isinstance(ended.code, int) else NO_RESULT

@@ -10,6 +10,7 @@ from enum import StrEnum
 from typing import Any
 
 from raftkv_jepsen.checkers.training import NOTE_KINDS
+from raftkv_jepsen.doubts import first_error
 from raftkv_jepsen.errors import HistoryError, JepsenError, ModelError
 from raftkv_jepsen.history import LEADER, Event, History, Operation
 from raftkv_jepsen.store import KINDS, Row
@@ -84,6 +85,9 @@ _RANGE_FIELDS = frozenset({"error", "revision", "kvs", "count", "more"})
 _STORE_FIELDS = _RANGE_FIELDS | {"prev", "deleted", "succeeded", "responses", "id"}
 _NO_RESPONSE = "no response"
 """Such a call is not skipped, because it may explain the responses of others."""
+_REFUSED = "refused"
+"""Such a write had no effect."""
+_WRITES = frozenset({"write", "acquire", "release", "add", "remove", "put", "append", "lease_revoke"})
 _NOT_RECORDED = "their response is not recorded"
 
 Reasons = Iterator[tuple[str, str]]
@@ -101,10 +105,16 @@ def skipped_by(model: str, history: History) -> list[str]:
         reasons = Counter(_reasons(model, history))
     except JepsenError as error:
         raise type(error)(f"{error}{_advice(model, history)}") from error
-    lines = [f"{count} of {name}: {reason}" for (name, reason), count in reasons.items() if reason not in {"", _NO_RESPONSE}]
+    lines = [
+        f"{count} of {name}: {reason}"
+        for (name, reason), count in reasons.items()
+        if reason not in {"", _NO_RESPONSE, _REFUSED}
+    ]
     if len(lines) == len(reasons):
         skipped = "".join(f"; skipped {each}" for each in [*lines, *history.skipped][:1])
-        raise ModelError(f"model {model} has nothing to check in this history{skipped}{_advice(model, history)}")
+        raise ModelError(
+            f"model {model} has nothing to check in this history{skipped}{first_error(history)}{_advice(model, history)}"
+        )
     return lines
 
 
@@ -112,9 +122,8 @@ def require_response(model: str, history: History) -> None:
     """Raises ModelError if the model checks only calls without a response, which are right whatever the system has done."""
     if not _checks_a_part(model, history):
         skipped = "".join(f"; skipped {each}" for each in history.skipped[:1])
-        raise ModelError(
-            f"model {model} has nothing to check in this history, because none of its calls got a response{skipped}"
-        )
+        reason = f"none of its calls got a response other than a refusal{skipped}{first_error(history)}"
+        raise ModelError(f"model {model} has nothing to check in this history, because {reason}")
 
 
 def _reasons(model: str, history: History) -> Reasons:
@@ -122,8 +131,6 @@ def _reasons(model: str, history: History) -> Reasons:
     messages = [event for event in history.events if event.type == "receive"]
     is_simulated = any((event.process, event.f) in _SIMULATOR_MARKS for event in messages)
     for operation in history.operations:
-        if operation.end is not None and (completed := history.events[operation.end].f) != operation.f:
-            raise HistoryError(f"{history.place_of(operation.end)}: {completed!r:.60} completes {operation!s:.200}")
         if operation.f not in own.operations:
             others = [name for name, each in CLUSTER_MODELS.items() if operation.f in each.operations]
             if model not in CLUSTER_MODELS or not (others or is_simulated):
@@ -167,6 +174,8 @@ def _of_operation(model: str, operation: Operation) -> Reasons:
 
 def _exception(model: str, operation: Operation) -> str:
     """Returns why a model skips an operation that it knows; "" if it does not."""
+    if operation.f in _WRITES and operation.is_refused:
+        return _REFUSED
     if operation.f in _NEED_RESPONSE and operation.outcome in {None, ()}:
         return _NOT_RECORDED
     if model == "reads" and _fields(operation.outcome).get("error") is not None:

@@ -3,6 +3,7 @@
 import sys
 import traceback
 from collections.abc import Iterable, Mapping
+from concurrent.futures import BrokenExecutor
 from contextlib import suppress
 from copy import copy
 from functools import partial
@@ -10,7 +11,8 @@ from importlib import import_module
 from pathlib import Path
 
 from raftkv_jepsen.checkers import CheckRequest
-from raftkv_jepsen.errors import HistoryError, ModelError
+from raftkv_jepsen.doubts import first_error
+from raftkv_jepsen.errors import ModelError
 from raftkv_jepsen.history import Operation
 from raftkv_jepsen.linearizability import check_linearizable
 from raftkv_jepsen.linearizability.check import OWN_RULES
@@ -43,9 +45,6 @@ def load_model(name: str) -> Model:
 def check_custom(model: Model, request: CheckRequest) -> Verdict:
     """Checks linearizability. Raises JepsenError, with the model's own exception as its cause."""
     history, name = request.history, type(model).__name__
-    for each in history.operations:
-        if each.end is not None and history.events[each.end].f != each.f:
-            raise HistoryError(f"{history.lines()[each.end]}: {history.events[each.end].f!r:.60} completes {each!s:.200}")
     try:
         _require_hashable(model.initial(), "initial")
         _reject_ok_and_state(model, history.operations)
@@ -54,6 +53,8 @@ def check_custom(model: Model, request: CheckRequest) -> Verdict:
         vars(guarded).update(_without_inherited_shortcuts(model))
         verdict = check_linearizable(history.operations, guarded, request.budget, request.executor)
         has_response = any(each.end is not None and model.action(each) is not None for each in history.operations)
+    except MemoryError, BrokenExecutor:
+        raise
     except Exception as error:
         operation = failing_operation(error)
         if operation is None:
@@ -61,7 +62,8 @@ def check_custom(model: Model, request: CheckRequest) -> Verdict:
         line = history.lines()[operation.call]
         raise ModelError(f"{line}: model {name} failed on {operation!s:.200}: {_describe(error)}") from error
     if not has_response:
-        raise ModelError(f"model {name} has nothing to check in this history: no operation has both a response and an action")
+        reason = f"no operation has both a response and an action{first_error(history)}"
+        raise ModelError(f"model {name} has nothing to check in this history: {reason}")
     return verdict
 
 

@@ -7,23 +7,24 @@ A history is a sequence of events. An operation consists of two events of the sa
            ──► info   unknown: it may take place at any time after its invocation, or never
            ──► end of the history: like info
 
-Two further types have no counterpart: `receive`, a message of a stream such as a watch, and `fault`, an action of a nemesis. In a file,
-each event is one line of JSON. Files are only appended to, with one write per line, so a crash can only cut off the last line,
-which readers ignore and writers remove.
+Three further types have no counterpart: `receive`, a message of a stream such as a watch; `fault`, an action of a nemesis; and
+`unrecorded`, with which a recorder states that the history is incomplete. In a file, each event is one line of JSON. Files are only
+appended to, with one write per line, so a crash can only cut off the last line.
 """
 
 import codecs
 import json
+import math
 import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, Self
 
 from raftkv_jepsen.errors import HistoryError
 
-EventType = Literal["invoke", "ok", "fail", "info", "receive", "fault"]
-EVENT_TYPES = frozenset({"invoke", "ok", "fail", "info", "receive", "fault"})
+EventType = Literal["invoke", "ok", "fail", "info", "receive", "fault", "unrecorded"]
+EVENT_TYPES = frozenset({"invoke", "ok", "fail", "info", "receive", "fault", "unrecorded"})
 LEADER = "leader"
 """The `f` of a `receive` event {"member", "term"}: this member leads from now on. Only the report uses it."""
 Process = int | str
@@ -74,6 +75,11 @@ class Operation:
     call_time: float | None = None
     end_time: float | None = None
 
+    @property
+    def is_refused(self) -> bool:
+        """For a write: whether its response is false, and not just a repetition of its argument. Then it had no effect."""
+        return self.outcome is False and self.argument is not False
+
     def __str__(self) -> str:
         key = "" if self.key is None else f"{self.key if isinstance(self.key, str) else as_json(self.key)} "
         outcome = "?" if self.end is None else as_json(self.outcome)
@@ -119,7 +125,7 @@ class LoadedHistory(History):
     find_lines: Callable[[], dict[str, str]] = field(default=dict, compare=False, repr=False)
     """Maps places such as "form 2" to their lines. It parses the file again, so only reports and errors call it."""
     has_chosen_order: bool = False
-    """Whether the user has chosen the order of the events, so that times which contradict it need no warning."""
+    """Whether the user has chosen the order of the events, so that times which contradict it do not matter."""
 
     @classmethod
     def of(cls, history: History) -> Self:
@@ -144,7 +150,7 @@ def freeze(value: Any) -> Any:
         return value if isinstance(value, FrozenObject) else tuple(freeze(item) for item in value)
     if isinstance(value, dict):
         return FrozenObject(sorted((str(name), freeze(item)) for name, item in value.items()))
-    return value
+    return "NaN" if isinstance(value, float) and math.isnan(value) else value  # NaN would differ from itself
 
 
 def as_json(value: Any) -> str:
@@ -173,8 +179,7 @@ class HistoryWriter:
 
     def write(self, event: Event) -> None:
         """Writes the event with a single system call, so that a crash of this process cannot cut it off."""
-        line = json.dumps(_fields(event), separators=(",", ":")) + "\n"
-        data = line.encode()
+        data = encode(event)
         written = os.write(self._file, data)
         if written != len(data):
             raise OSError(f"short write to the history: {written} of {len(data)} bytes")
@@ -200,13 +205,14 @@ def _cut_torn_tail(path: Path) -> None:
         os.truncate(path, whole)
 
 
-def _fields(event: Event) -> dict[str, Any]:
+def encode(event: Event) -> bytes:
+    """Returns the event's line."""
     fields: dict[str, Any] = {"type": event.type, "process": event.process, "f": event.f, "value": event.value}
     for name in ("key", "time", "error"):
         value = getattr(event, name)
         if value is not None:
             fields[name] = value
-    return fields
+    return (json.dumps(fields, separators=(",", ":")) + "\n").encode()
 
 
 def read_text(path: Path) -> str:
@@ -221,86 +227,16 @@ def read_text(path: Path) -> str:
     return text.lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
 
 
-def read_events(text: str, skipped: list[str] | None = None) -> list[Event]:
-    """Returns the events of a file in raftkv's format. Raises HistoryError. `skipped`: see `read_json_lines`."""
-    return read_json_lines(text, event_from_json, [] if skipped is None else skipped)
-
-
-def read_json_lines[T](text: str, convert: Callable[[Any, int], T], skipped: list[str]) -> list[T]:
-    """Converts the value of each line, with the line's number.
-
-    A crash of the writer can leave a last line that has no line feed and is not JSON. It is reported in `skipped`.
-
-    Raises:
-        HistoryError: another line is not JSON, a line exceeds MAX_DEPTH, or `convert` rejects one.
-    """
-    lines = text.split("\n")
-    converted = []
-    for number, line in enumerate(lines, 1):
-        if not line.strip():
-            continue
-        try:
-            value = json.loads(line)
-        except RecursionError:
-            raise HistoryError(f"line {number} {TOO_DEEP}") from None
-        except ValueError as error:
-            if number < len(lines):
-                raise HistoryError(f"line {number} is not JSON") from error
-            skipped.append(f"line {number}: the last line is incomplete, or not JSON")
-            continue
-        if line.count("[") + line.count("{") > MAX_DEPTH and _is_too_deep(value):
-            raise HistoryError(f"line {number} {TOO_DEEP}")
-        converted.append(convert(value, number))
-    return converted
-
-
-def read_json_array(text: str) -> list[Any]:
-    """Returns the elements. Raises HistoryError."""
-    try:
-        elements: list[Any] = json.loads(text)
-    except RecursionError:
-        raise HistoryError(f"the array {TOO_DEEP}") from None
-    except ValueError as error:
-        raise HistoryError(f"not a JSON array: {error}") from error
-    if any(map(_is_too_deep, elements)):
-        raise HistoryError(f"the array {TOO_DEEP}")
-    return elements
-
-
-def _is_too_deep(value: Any) -> bool:
-    level = [value] if isinstance(value, dict | list) else []
-    for _ in range(MAX_DEPTH):
-        inner = (each for outer in level for each in (outer.values() if isinstance(outer, dict) else outer))
-        level = [each for each in inner if isinstance(each, dict | list)]
-    return bool(level)
-
-
-def event_from_json(fields: Any, number: int, unit: str = "line") -> Event:
-    """Raises HistoryError, which names the unit and its number."""
-    if not isinstance(fields, dict) or not fields.keys() >= {"type", "process", "f"}:
-        raise HistoryError(f"{unit} {number} is not an event with type, process and f")
-    if str(fields["type"]) not in EVENT_TYPES:
-        raise HistoryError(f"{unit} {number} is not an event: its type must be one of {', '.join(sorted(EVENT_TYPES))}")
-    if not isinstance(fields["process"], (int, str)) or not isinstance(fields["f"], str):
-        raise HistoryError(f"{unit} {number}: process must be a number without a decimal point or a string, f a string")
-    time = fields.get("time")
-    if time is not None and not isinstance(time, (int, float)):
-        raise HistoryError(f"{unit} {number}: time must be a number")
-    value, key = freeze(fields.get("value")), freeze(fields.get("key"))
-    error = None if fields.get("error") is None else str(fields["error"])
-    return Event(fields["type"], fields["process"], fields["f"], value, key, time, error)  # keywords are slower
-
-
-def pair(events: Iterable[Event]) -> History:
+def pair(events: Iterable[Event], places: Sequence[str] = ()) -> History:
     """Pairs events to operations. A process that invokes an operation while another one is open leaves that one open for good.
 
     Raises:
-        HistoryError: a completion without an invocation.
+        HistoryError: a completion has no invocation, or names another function or key.
     """
-    kept = list(events)
-    operations: list[Operation] = []
+    history = History([], events=list(events), places=list(places))
+    operations = history.operations
     open_calls: dict[Process, tuple[int, Event]] = {}
-    for place, event in enumerate(kept):
+    for place, event in enumerate(history.events):
         if event.type == "invoke":
             abandoned = open_calls.pop(event.process, None)
             if abandoned is not None:
@@ -308,13 +244,28 @@ def pair(events: Iterable[Event]) -> History:
             open_calls[event.process] = (place, event)
         elif event.type in {"ok", "fail", "info"}:
             begun = open_calls.pop(event.process, None)
-            if begun is None:
-                raise HistoryError(f"event {place + 1}: process {event.process} completes {event.f} without an invocation")
+            if begun is None or event.f != begun[1].f or (event.key is not None and event.key != begun[1].key):
+                raise _unpaired(history, place, None if begun is None else begun[0])
             if event.type != "fail":
                 operations.append(_operation(*begun, (place, event)))
     operations.extend(_operation(*begun, None) for begun in open_calls.values())
     operations.sort(key=lambda operation: operation.call)
-    return History(operations, list(fault_periods(kept)), kept)
+    history.faults = list(fault_periods(history.events))
+    return history
+
+
+def _unpaired(history: History, end: int, call: int | None) -> HistoryError:
+    def name(event: Event) -> str:
+        return f"{as_json(event.f):.60}" + ("" if event.key is None else f" of key {as_json(event.key):.60}")
+
+    event = history.events[end]
+    problem = "without an invocation"
+    if call is not None:
+        problem = f"but has invoked {name(history.events[call])} at {history.place_of(call)}"
+    return HistoryError(
+        f"{history.place_of(end)}: process {as_json(event.process)} completes {name(event)} {problem}:"
+        " correct or delete it, and give concurrent calls different processes"
+    )
 
 
 def _operation(call: int, invoke: Event, completion: tuple[int, Event] | None) -> Operation:

@@ -24,7 +24,8 @@ from raftkv_jepsen.verdict import Verdict
 MAX_DRAWN = 2_000
 """The largest number of operations on the time line; browsers are slow with more."""
 ROW = 26
-LEFT = 150
+MIN_LEFT = 150
+"""The least width of the column with the names of the lanes."""
 EVENT_WIDTH = 14
 LETTER_WIDTH = 7
 MAX_LABEL_LETTERS = 48
@@ -54,11 +55,11 @@ table { border-collapse: collapse; } td, th { padding: .15rem .9rem .15rem 0; te
 .guilty { flex: none; align-self: start; max-width: 270px; padding: 0 4px; border: 1px solid var(--bad); border-radius: 3px;
   background: var(--paper); overflow-wrap: anywhere; }
 .lane div { position: absolute; top: 1px; bottom: 1px; border-left: 1px solid var(--soft); overflow: clip; }
-.lane span { position: sticky; left: 150px; padding: 0 4px; } .leader { background: #2da44e44; } div.fault { background: var(--fault); }
-.name { position: sticky; left: 0; z-index: 1; display: block; flex: none; box-sizing: border-box; width: 150px; padding-left: 6px;
-  background: var(--paper); white-space: nowrap; overflow: hidden; } .rows .name { line-height: 26px; }
+.lane span { position: sticky; left: var(--left); padding: 0 4px; } .leader { background: #2da44e44; } div.fault { background: var(--fault); }
+.name { position: sticky; left: 0; z-index: 1; display: block; flex: none; box-sizing: border-box; width: var(--left); padding-left: 6px;
+  background: var(--paper); white-space: nowrap; overflow: hidden; } .rows .name { font: 11px/26px monospace; }
 #failure { stroke: var(--bad); stroke-width: 2; } p, li { overflow-wrap: anywhere; }
-svg { display: block; flex: none; margin-left: -150px; } svg text { font: 11px monospace; fill: var(--ink); }
+svg { display: block; flex: none; margin-left: calc(-1 * var(--left)); } svg text { font: 11px monospace; fill: var(--ink); }
 .row { stroke: var(--line); } .rest { fill: var(--rest); } .done { fill: var(--done); } .bad { fill: var(--bad); }
 .open { stroke: var(--soft); stroke-dasharray: 4 3; fill-opacity: .45; }
 svg text.in { fill: #fff; pointer-events: none; } svg :is(.rest, .open, .write) + text.in { fill: var(--ink); }
@@ -85,7 +86,7 @@ for (const table of document.querySelectorAll(".steps")) table.scrollTop = table
 const bars = [...document.querySelectorAll("g")].map(({ children: [, rect, text] }) => (
   { text, x: rect.x.baseVal.value, room: rect.width.baseVal.value - text.getComputedTextLength() - 6, shift: 0 }));
 document.querySelector(".line")?.addEventListener("scroll", ({ target }) => {  // labels of long bars stay in view
-  const left = target.scrollLeft + 150;
+  const left = target.scrollLeft + target.querySelector(".name").offsetWidth;
   for (const bar of bars) {
     const shift = Math.max(0, Math.min(left - bar.x, bar.room));
     if (shift !== bar.shift) bar.text.setAttribute("dx", bar.shift = shift);
@@ -295,7 +296,7 @@ def _skipped(history: History) -> str:
     return f"<h2>Skipped</h2><ul>{''.join(f'<li>{escape(each)}</li>' for each in items)}</ul>" if items else ""
 
 
-def _scale(operations: list[Operation], annotations: Annotations, failure: Failure) -> TimeScale:
+def _scale(operations: list[Operation], annotations: Annotations, failure: Failure, left: int) -> TimeScale:
     """Leaves room for each label before its operation ends, and before the next one in its row begins."""
     labels_before: dict[int | None, list[Operation]] = {failure.place: []}
     previous: dict[Process, Operation] = {}
@@ -307,7 +308,7 @@ def _scale(operations: list[Operation], annotations: Annotations, failure: Failu
         previous[each.process] = each
     places = sorted(place for place in labels_before if place is not None)
     pixels: dict[int | None, int] = {}
-    x = LEFT
+    x = left
     for place in (*places, None):
         ends = [pixels[each.call] + _width(annotations.label(each)) for each in labels_before.get(place, ())]
         x = pixels[place] = max([x + EVENT_WIDTH, *ends])
@@ -321,14 +322,15 @@ def _width(label: str) -> int:
 
 
 def _time_line(operations: list[Operation], history: History, annotations: Annotations, failure: Failure) -> Iterator[str]:
-    scale = _scale(operations, annotations, failure)
+    rows = {process: row for row, process in enumerate(dict.fromkeys(operation.process for operation in operations))}
+    left = max([MIN_LEFT, *(_width(f"process {process} ") for process in rows)])
+    scale = _scale(operations, annotations, failure, left)
     if not scale.places:
         yield '<p class="soft">No operations to draw.</p>'
         return
-    rows = {process: row for row, process in enumerate(dict.fromkeys(operation.process for operation in operations))}
     width, height = scale.x(None) + 300, ROW * len(rows) + 10
     faults = [fault for fault in history.faults if scale.shows(fault)]
-    yield f'<div class="line"><div class="lanes" style="width:{width}px">'
+    yield f'<div class="line" style="--left:{left}px"><div class="lanes" style="width:{width}px">'
     yield from _lanes("time", _ticks(history, scale), scale, width)
     yield from _lanes("leader", [term for term in _leaders(history) if scale.shows(term)], scale, width)
     yield from _lanes("fault", faults, scale, width)
@@ -336,7 +338,7 @@ def _time_line(operations: list[Operation], history: History, annotations: Annot
     yield "<br>".join(escape(f"process {process}") for process in rows)
     yield f'</div><svg width="{width}" height="{height}" role="img" aria-label="operations by process">'
     for row in rows.values():
-        yield f'<line class="row" x1="{LEFT}" x2="{width}" y1="{ROW * row + ROW // 2}" y2="{ROW * row + ROW // 2}"/>'
+        yield f'<line class="row" x1="{left}" x2="{width}" y1="{ROW * row + ROW // 2}" y2="{ROW * row + ROW // 2}"/>'
     for operation in operations:
         yield _bar(operation, scale, rows[operation.process], annotations, failure)
     if failure.place is not None:

@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from raftkv_jepsen.errors import HistoryError
-from raftkv_jepsen.history import read_json_lines, read_text
+from raftkv_jepsen.formats.json_events import read_json_lines
+from raftkv_jepsen.history import read_text
 from raftkv_jepsen.store import (
     EMPTY,
     Compact,
@@ -61,21 +62,17 @@ class Compaction:
     compacted: int
 
 
-def read_log(path: Path, skipped: list[str] | None = None) -> list[CommittedRequest]:
-    """Reads a log. An incomplete last line is reported in `skipped`.
+def read_log(path: Path) -> list[CommittedRequest]:
+    """Reads a log.
 
     Raises:
-        HistoryError: the file cannot be read, or another line is invalid.
+        HistoryError: the file cannot be read, or a line is invalid.
     """
     text = read_text(path)
-    cut: list[str] = []
     try:
-        entries = read_json_lines(text, _entry, cut)
+        return read_json_lines(text, _entry)
     except HistoryError as error:
         raise HistoryError(f"{path}: {error}") from error
-    if skipped is not None:
-        skipped.extend(f"{path}, {line}" for line in cut)
-    return entries
 
 
 def _entry(fields: Any, number: int) -> CommittedRequest:

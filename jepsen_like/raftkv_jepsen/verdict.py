@@ -9,7 +9,7 @@ from raftkv_jepsen.models.model import Model
 
 
 class Validity(StrEnum):
-    """`unknown` means that the search reached its limit; it never counts as `ok`."""
+    """`unknown` means that the search reached its limit, or that no read was answered; it never counts as `ok`."""
 
     OK = "ok"
     VIOLATION = "violation"
@@ -30,7 +30,7 @@ def worst(validities: list[Validity]) -> Validity:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A violation: its name, a description, and the operations that show it."""
+    """A violation, or the reason for `unknown`: its name, a description, and the operations that show it."""
 
     name: str
     text: str

@@ -78,7 +78,7 @@ def test_search_that_hits_its_limit_is_unknown(tmp_path: Path, capsys: pytest.Ca
         (b'{"type": "invoke", "process": 1, "f": "jump"}\n', "register", "does not support"),
         (b'{"type": "invoke", "process": 1, "f": "put", "value": 3}\n', "etcd", "invalid request"),
         (b'{"type": "receive", "process": 1, "f": "watch", "value": 3}\n', "watch", "--log"),
-        (b'{"ty', "register", "no operations"),
+        (b'{"ty', "register", "line 1 is not JSON"),
     ],
 )
 def test_bad_input_gives_one_line_and_exit_code_2(

@@ -11,12 +11,13 @@ from tests.docs.shell import Shell
 @pytest.mark.slow
 def test_the_guide_finds_the_race_and_passes_after_the_fix(tmp_path, shell_path):
     guide = blocks(page_named("linearizability"))
-    program, fix, model = (block.text for block in guide if block.language == "python")
+    program, fix, model, crash = (block.text for block in guide if block.language == "python")
     sessions = [block.text for block in guide if block.language == "console"]
     assert len(program.splitlines()) <= 40
     fixed = program.replace("    cache[key] = value\n", f"    {fix}")
     with Shell(tmp_path, os.environ | {"PATH": shell_path}) as shell:
-        for (name, text), session in zip([("race", program), ("race", fixed), ("maximum", model)], sessions, strict=True):
+        programs = [("race", program), ("race", fixed), ("maximum", model), ("crash", crash)]
+        for (name, text), session in zip(programs, sessions, strict=True):
             (tmp_path / f"{name}.py").write_text(text)
             for example in examples(session):
                 shell.type(example.command, example.output)

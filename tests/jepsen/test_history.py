@@ -6,7 +6,8 @@ import pytest
 
 from raftkv_jepsen import formats
 from raftkv_jepsen.errors import HistoryError
-from raftkv_jepsen.history import Event, FaultPeriod, HistoryWriter, pair, read_events
+from raftkv_jepsen.formats.json_events import read_events
+from raftkv_jepsen.history import Event, FaultPeriod, HistoryWriter, pair
 
 WRITE = Event("invoke", 1, "write", value=3, key="x", time=0.5)
 OK = Event("ok", 1, "write", value=3, key="x", time=0.75)
@@ -30,7 +31,7 @@ def test_torn_last_line_is_ignored_and_truncated_by_the_next_writer(tmp_path: Pa
     whole = path.read_bytes()
     for size in range(len(whole) + 1):
         path.write_bytes(whole[:size])
-        events = read_events(path.read_text())
+        events = read_events(path.read_text(), skipped=[])
         assert events == [WRITE, OK][: len(events)]
         assert len(events) >= whole[:size].count(b"\n")
     path.write_bytes(whole[:-5])

@@ -23,6 +23,10 @@ def as_lines(events):
     return "".join(json.dumps(each) + "\n" for each in events)
 
 
+def with_index(events):
+    return json.dumps([each | {"index": index} for index, each in enumerate(events)])
+
+
 def edn(events):
     return "".join("{{:type :{type} :process {process} :f :{f} :value 1 :time {time}}}\n".format(**each) for each in events)
 
@@ -46,8 +50,9 @@ def check(tmp_path, capsys):
 @pytest.fixture
 def is_ambiguous(check, tmp_path):
     def is_ambiguous(events, dump=as_lines):
-        assert "as in concatenated logs" in check(events, dump=dump)[1]
-        with pytest.raises(HistoryError, match=r"by lines but \w+ by time"):
+        code, error = check(events, dump=dump)
+        assert (code, "--order lines" in error) == (2, True)
+        with pytest.raises(HistoryError, match=r"by lines but \w+ by time|cannot be ordered by time"):
             check_history(load_history(tmp_path / "a"), "register")
         return True
 
@@ -59,42 +64,57 @@ STALE = operation(2, "read", None, 5, 6) + WRITE
 FRESH = operation(2, "read", 1, 5, 6) + WRITE
 
 
-@pytest.mark.parametrize(("events", "by_lines"), [(STALE, 0), (FRESH, 1)])
-def test_a_concatenation_with_two_verdicts_gets_a_warning_from_the_command_and_an_error_in_python(
-    check, is_ambiguous, events, by_lines
-):
-    assert is_ambiguous(events)
-    code, error = check(events)
-    assert code == by_lines
-    assert "line 3" in error
-    assert "--order time" in error
-    assert check(events, order="lines") == (by_lines, "")
-    assert check(events, order="time") == (1 - by_lines, "")
+@pytest.mark.parametrize(
+    ("events", "by_lines"), [(operation(1, "write", 2, -2, -1) + operation(2, "read", 2, 5, 6) + WRITE, 0), (FRESH, 1)]
+)
+@pytest.mark.parametrize("dump", [as_lines, json.dumps, with_index])
+def test_two_orders_with_two_verdicts_are_an_error_until_one_is_chosen(check, is_ambiguous, events, by_lines, dump):
+    assert is_ambiguous(events, dump=dump)
+    assert check(events, order="lines", dump=dump) == (by_lines, "")
+    assert check(events, order="time", dump=dump) == (1 - by_lines, "")
 
 
 @pytest.mark.parametrize(
     "events",
     [
         STALE + operation(2, "read", 1, 7, 8),
-        operation(2, "write", 2, 5, 6) + WRITE,
+        operation(1, "read", None, 5, 6) + WRITE,
         STALE + operation(3, "read", 1, None, None),
+        operation(2, "read", None, 1.002, 1.003) + operation(1, "write", 1, 1, 1.001),
     ],
-    ids=["skewed clocks", "same verdict", "missing times"],
+    ids=["a process on both sides", "one process name in both logs", "missing times", "two milliseconds"],
 )
-def test_other_contradictions_keep_their_verdict_with_a_warning(check, tmp_path, events):
-    code, error = check(events)
-    with pytest.warns(UserWarning, match="time goes back"):
-        assert check_history(load_history(tmp_path / "a"), "register").validity == "ok"
-    assert code == 0
-    assert error.startswith("Warning: time goes back at line 3")
-    assert "--order" in error
+def test_any_contradiction_that_may_change_the_verdict_is_an_error(check, is_ambiguous, events):
+    assert is_ambiguous(events)
+    assert check(events, order="lines") == (0, "")
 
 
-def test_the_messages_that_a_chaos_run_appends_cause_no_warning(check):
+@pytest.mark.parametrize(("seen", "code"), [(1, 0), (2, 1)])
+def test_a_verdict_of_both_orders_stands(check, seen, code):
+    assert check(operation(2, "write", 1, 5, 6) + WRITE + operation(3, "read", seen, 7, 8)) == (code, "")
+
+
+def test_an_index_that_goes_back_needs_an_order(check):
+    def dump(events):
+        return json.dumps([each | {"index": each.pop("time")} for each in map(dict, events)])
+
+    code, error = check(FRESH, dump=dump)
+    assert (code, "index goes back at element 3" in error, "--order lines" in error) == (2, True, True)
+    assert check(FRESH, order="lines", dump=dump) == (1, "")
+
+
+def test_an_index_does_not_excuse_a_stale_read_of_null(check):
+    code, error = check(WRITE + operation(2, "read", None, 5, 6), dump=with_index)
+    assert (code, "read of null" in error) == (2, True)
+    assert check(operation(2, "read", None, -2, -1) + WRITE, dump=with_index) == (0, "")
+    assert check(WRITE + operation(2, "read", None, 5, 6) + operation(2, "read", 9, 7, 8), dump=with_index) == (1, "")
+
+
+def test_the_messages_that_a_chaos_run_appends_are_no_contradiction(check):
     assert check([*WRITE, {"type": "receive", "process": "recorder", "f": "lease", "time": 0.5}]) == (0, "")
 
 
-def test_jepsens_jitter_causes_no_warning_but_a_concatenation_is_noticed(check, is_ambiguous):
+def test_jepsens_jitter_passes_but_a_concatenation_is_noticed(check, is_ambiguous):
     read = operation(2, "read", 1, 2, 3)
     assert check([WRITE[0], read[0], WRITE[1], read[1]], dump=edn) == (0, "")
     assert is_ambiguous(FRESH, dump=edn)
@@ -131,13 +151,6 @@ def test_an_operation_precedes_that_of_another_process_only_with_a_lower_time():
             assert first.call < first.end
             if first.process != second.process or first.argument > second.argument:
                 assert (first.end < second.call) == (first.end_time < second.call_time)
-
-
-@pytest.mark.parametrize(("process", "back_s", "warns"), [(2, 6, True), (2, 0.002, False), (1, 0.002, True)])
-def test_only_a_small_jump_between_processes_is_jepsens_jitter(check, process, back_s, warns):
-    events = operation(1, "write", 1, 7, 8) + operation(process, "read", 1, 8 - back_s, 9) + operation(1, "read", 1, 10, 11)
-    code, error = check(events, dump=edn_from_seconds)
-    assert (code, "time goes back at line 3" in error) == (0, warns)
 
 
 @pytest.mark.parametrize("dump", [as_lines, edn_from_seconds])

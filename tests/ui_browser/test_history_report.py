@@ -35,3 +35,15 @@ def test_the_report_opens_at_the_violation_and_shows_markup_as_text(browser, tmp
         assert "state before" in page.inner_text("#details")
         assert page.locator("tr.selected").evaluate(IS_UNCOVERED)
         assert page.locator("img").count() == 0
+
+
+def test_the_names_of_a_directorys_processes_are_not_clipped(browser, tmp_path):
+    recorder = Recorder(tmp_path / "run")
+    with recorder.call("read") as call:
+        call.result = 1
+    write_report(check_history(recorder.history(), "register"), tmp_path / "report.html")
+    with browser.new_context(viewport={"width": 1280, "height": 860}) as context:
+        page = context.new_page()
+        page.goto((tmp_path / "report.html").as_uri())
+        assert page.locator(".rows .name").evaluate("(name) => name.scrollWidth <= name.clientWidth")
+        assert page.locator(".focus").evaluate(IS_UNCOVERED)

@@ -10,7 +10,8 @@ from raftkv_chaos.live.figures import RunStatistics
 from raftkv_chaos.live.run import RunOutcome
 from raftkv_chaos.live.workloads import WORKLOADS
 from raftkv_jepsen import page
-from raftkv_jepsen.history import pair, read_events
+from raftkv_jepsen.formats.json_events import read_events
+from raftkv_jepsen.history import pair
 from raftkv_jepsen.verdict import Validity, Verdict
 
 SHOWN = 10
@@ -126,7 +127,7 @@ def _pages(outcome: RunOutcome, folder: Path) -> Iterator[tuple[str, str]]:
     for name, verdict in outcome.verdicts.items():
         path = folder / "history" / f"{name}.jsonl"
         if verdict.validity is Validity.VIOLATION and path.exists():
-            history = pair(read_events(path.read_text(encoding="utf-8")))
+            history = pair(read_events(path.read_text(encoding="utf-8"), skipped=[]))
             history.places = [f"line {number}" for number in range(1, len(history.events) + 1)]
             (folder / f"{name}.html").write_text(page.render(name, history, verdict), encoding="utf-8")
             yield name, f"{name}.html"

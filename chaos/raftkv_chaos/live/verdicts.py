@@ -13,7 +13,8 @@ from raftkv_chaos.live.compactions import judge_past_reads
 from raftkv_chaos.live.responses import stale_responses
 from raftkv_jepsen.checkers import check_etcd, check_leases, check_list_append, check_locks, check_reads, check_watches
 from raftkv_jepsen.errors import JepsenError
-from raftkv_jepsen.history import Event, History, pair, read_events
+from raftkv_jepsen.formats.json_events import read_events
+from raftkv_jepsen.history import Event, History, pair
 from raftkv_jepsen.linearizability import check_linearizable
 from raftkv_jepsen.linearizability.budget import Budget
 from raftkv_jepsen.models import MODELS
@@ -79,7 +80,7 @@ def judge(evidence: Evidence) -> dict[str, Verdict]:
 
 def read(path: Path) -> History | None:
     """Returns a history of the run; None if it has no events."""
-    return pair(read_events(path.read_text(encoding="utf-8"))) if path.exists() else None
+    return pair(read_events(path.read_text(encoding="utf-8"), skipped=[])) if path.exists() else None
 
 
 def _run_check(check: Check, history: History, evidence: Evidence, observations: Sequence[str]) -> Verdict:

@@ -56,7 +56,7 @@ class CheckRequest:
         """
         if self.log_file is None:
             raise HistoryError("this model needs the committed log: --log FILE")
-        return Replay(read_log(self.log_file, self.history.skipped))
+        return Replay(read_log(self.log_file))
 
 
 def _linearizable(make: type[Model]) -> Callable[[CheckRequest], Verdict]:

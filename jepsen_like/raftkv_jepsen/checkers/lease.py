@@ -115,7 +115,8 @@ def _record(lease: LeaseRecords, operation: Operation) -> None:
     if called is None:
         raise HistoryError(f"{operation}: leases need a time on every event")
     if operation.f == REVOKE:
-        lease.revokes.append(called)
+        if not operation.is_refused:
+            lease.revokes.append(called)
         return
     if operation.end is None:
         if operation.f != QUERY:

@@ -28,7 +28,8 @@ def split(history: History) -> History:
     for each in history.operations:
         if not _has_key(each):
             raise HistoryError(f"{history.place_of(each.call)}: the value is not [key value]: {each!s:.200}")
-    return jepsen.without_nil_reads(replace(history, operations=list(map(with_key, history.operations))))
+    keyed = replace(history, operations=list(map(with_key, history.operations)))
+    return jepsen.without_nil_reads(keyed) if history.format in jepsen.EDN_FORMATS else keyed
 
 
 def _is_read_of_key(operation: Operation) -> bool:

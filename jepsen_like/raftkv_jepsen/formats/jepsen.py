@@ -4,7 +4,8 @@ the source.
 | source | completed read of nil | :fail | :info |
 |---|---|---|---|
 | console log of Jepsen | no value was set | cas: the comparison failed; otherwise did not take place | stays open |
-| EDN vector or JSON array, as in Knossos and elle-cli | matches any value: skipped | did not take place: ignored | stays open |
+| EDN vector, as in Knossos | matches any value: skipped | did not take place: ignored | stays open |
+| JSON array, as in elle-cli | either of these, which must give one verdict | did not take place: ignored | stays open |
 | EDN lines with keys | get: the empty string | did not take place: ignored | stays open |
 """
 
@@ -15,7 +16,8 @@ from typing import Any
 
 from raftkv_jepsen.errors import HistoryError
 from raftkv_jepsen.formats import edn
-from raftkv_jepsen.history import Event, EventType, History, Process, pair
+from raftkv_jepsen.formats.json_events import FIELDS, check_extra_fields, process_of, time_of
+from raftkv_jepsen.history import Event, EventType, History, pair
 
 LOG_LINE = re.compile(r"\bjepsen\.\S+.*?[-:]\s+(\S+)\s+:(invoke|ok|fail|info)\s+:(\S+)(?:[ \t]+(.*))?$")
 """`INFO  jepsen.util - 3<TAB>:invoke<TAB>:cas<TAB>[0 3]`. Later releases have a time before the level and a thread after it."""
@@ -24,7 +26,8 @@ LIKE_LOG_LINE = re.compile(r"\bjepsen\.\S+.*?[-:]\s+\d+\s+:|\s:(?:invoke|ok|fail
 EDN_EVENT = re.compile(r"[\[(]?\s*(?:#\S*\s*)?\{[^{}]*:(?:type|process)\b")
 NANOSECONDS = 1e9
 CONSOLE_LOG, EDN_VECTOR, EDN_LINES, JSON_ARRAY = "console log of Jepsen", "EDN vector", "EDN lines", "JSON array of Jepsen"
-FORMATS = frozenset({CONSOLE_LOG, EDN_VECTOR, EDN_LINES, JSON_ARRAY})
+EDN_FORMATS = frozenset({EDN_VECTOR, EDN_LINES})
+FORMATS = EDN_FORMATS | {CONSOLE_LOG, JSON_ARRAY}
 TYPES: dict[str, EventType] = {"invoke": "invoke", "ok": "ok", "fail": "fail", "info": "info"}
 
 
@@ -35,18 +38,16 @@ def is_console_log(text: str) -> bool:
 
 def read_console_log(text: str) -> History:
     """Reads a console log. Of the other lines, only those about faults are kept."""
-    skipped: list[str] = []
-    return _history(CONSOLE_LOG, _log_events(text, skipped), skipped)
+    return _history(CONSOLE_LOG, _log_events(text))
 
 
-def _log_events(text: str, skipped: list[str]) -> Iterator[tuple[str, Event]]:
+def _log_events(text: str) -> Iterator[tuple[str, Event]]:
     """Yields each event with its place in the file."""
-    lines = text.split("\n")
-    for number, line in enumerate(lines, 1):
+    for number, line in enumerate(text.split("\n"), 1):
         match = LOG_LINE.search(line)
         if match is None:
-            if LIKE_LOG_LINE.search(line) or (number == len(lines) and line.strip()):
-                skipped.append(f"line {number}: it is not an operation with process, type and function")
+            if LIKE_LOG_LINE.search(line):
+                raise HistoryError(f"line {number} is not an operation with process, type and function: correct or delete it")
             continue
         process, kind, f, rest = match.groups()
         try:
@@ -79,7 +80,7 @@ def _without_comments(text: str) -> str:
     return re.sub(r"(?m)\A(?:\s|,|;.*$)+", "", head)
 
 
-def read_edn(text: str) -> History:
+def read_edn(text: str, *, has_chosen_order: bool) -> History:
     """Reads a vector or list of events, or events without a collection.
 
     Raises:
@@ -88,7 +89,7 @@ def read_edn(text: str) -> History:
     forms = list(edn.read_all(text))
     whole = len(forms) == 1 and isinstance(forms[0], tuple)
     maps: Iterable[Any] = forms[0] if whole else forms
-    return _history(EDN_VECTOR if whole else EDN_LINES, _events(maps, "form"), [])
+    return _history(EDN_VECTOR if whole else EDN_LINES, _events(maps, "form", has_chosen_order=has_chosen_order))
 
 
 def is_json_event(element: Any) -> bool:
@@ -101,28 +102,45 @@ def is_json_event(element: Any) -> bool:
     )
 
 
-def read_json(elements: list[Any]) -> History:
+def read_json(elements: list[Any], *, has_chosen_order: bool) -> History:
     """Reads events that were converted from EDN. Raises HistoryError."""
-    return _history(JSON_ARRAY, _events(elements, "element"), [])
+    return _history(JSON_ARRAY, _events(elements, "element", has_chosen_order=has_chosen_order))
 
 
-def _events(maps: Iterable[Any], unit: str) -> Iterator[tuple[str, Event]]:
+def _events(maps: Iterable[Any], unit: str, *, has_chosen_order: bool) -> Iterator[tuple[str, Event]]:
+    latest_index = -1
     for number, form in enumerate(maps, 1):
         place = f"{unit} {number}"
         if not isinstance(form, Mapping):
             raise HistoryError(f"{place} is not an event: {form!r:.60}")
         fields = {_plain(name): value for name, value in form.items()}
-        kind, process, f, value, key = (_plain(fields.get(name)) for name in ("type", "process", "f", "value", "key"))
-        if f is None and isinstance(value, tuple):
-            f = "txn"  # Elle needs no name
-        if kind not in TYPES or not isinstance(process, (int, str)) or not isinstance(f, str):
-            raise HistoryError(f"{place} is not an event with :type, :process and :f")
+        if isinstance(index := fields.get("index"), int) and not has_chosen_order:
+            if index < latest_index:
+                raise HistoryError(
+                    f"the index goes back at {place}: sort the events by it, pass --order lines if they are in real-time order,"
+                    " or pass --order time if all times come from one clock"
+                )
+            latest_index = index
+        try:
+            yield place, _event(fields)
+        except HistoryError as error:
+            raise HistoryError(f"{place}: {error}") from None
+
+
+def _event(fields: dict[Any, Any]) -> Event:
+    kind, process, f, value, key = (_plain(fields.get(name)) for name in ("type", "process", "f", "value", "key"))
+    if f is None and isinstance(value, tuple):
+        f = "txn"  # Elle needs no name
+    if kind not in TYPES or process is None or not isinstance(f, str):
+        raise HistoryError("not an event with :type, :process and :f")
+    if _is_nemesis(process):
         time = fields.get("time")
-        seconds = time / NANOSECONDS if isinstance(time, (int, float)) else None
-        if _is_nemesis(process):
-            yield place, _fault(f, fields.get("value"), seconds)
-        else:
-            yield place, Event(TYPES[kind], process, f, value, key, seconds)
+        return _fault(f, fields.get("value"), time / NANOSECONDS if isinstance(time, (int, float)) else None)
+    if not FIELDS.issuperset(fields):
+        check_extra_fields(kind, fields)
+    time, error = time_of(fields.get("time")), fields.get("error")
+    seconds = None if time is None else time / NANOSECONDS
+    return Event(TYPES[kind], process_of(process), f, value, key, seconds, None if error is None else str(error))
 
 
 def _is_nemesis(process: object) -> bool:
@@ -151,37 +169,23 @@ def _plain(value: Any) -> Any:
     return value
 
 
-def _history(name: str, events: Iterable[tuple[str, Event]], skipped: list[str]) -> History:
-    kept = list(_with_invocations(events, skipped))
-    history = pair(event for _, event in kept)
-    history.format, history.skipped, history.places = name, skipped, [place for place, _ in kept]
+def _history(name: str, events: Iterable[tuple[str, Event]]) -> History:
+    placed = list(events)
+    history = pair([event for _, event in placed], [place for place, _ in placed])
+    history.format = name
     if name != CONSOLE_LOG:
         history.operations = [
             replace(each, outcome=each.outcome is not False) if each.f == "cas" and each.end is not None else each
             for each in history.operations
         ]
-    return without_nil_reads(history)
-
-
-def _with_invocations(events: Iterable[tuple[str, Event]], skipped: list[str]) -> Iterator[tuple[str, Event]]:
-    """Drops completions without an invocation, because excerpts may begin in the middle."""
-    running: set[Process] = set()
-    for place, event in events:
-        if event.type == "invoke":
-            running.add(event.process)
-        elif event.type in TYPES and event.process not in running:
-            skipped.append(f"{place}: process {event.process} completes {event.f} without an invocation")
-            continue
-        elif event.type in TYPES:
-            running.discard(event.process)
-        yield place, event
+    return without_nil_reads(history) if name in EDN_FORMATS else history
 
 
 def without_nil_reads(history: History) -> History:
-    """Skips completed reads of nil, in the formats in which they match any value."""
+    """Skips completed reads of nil, for the formats in which they match any value."""
     kept = [each for each in history.operations if each.f != "read" or each.end is None or each.outcome is not None]
     count = len(history.operations) - len(kept)
-    if not count or history.format not in FORMATS - {CONSOLE_LOG}:
+    if not count:
         return history
     reason = f"{count} of read: nil matches any value, as in Knossos"
     return replace(history, operations=kept, skipped=[*history.skipped, reason])

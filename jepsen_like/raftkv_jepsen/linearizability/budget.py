@@ -4,17 +4,22 @@ from copy import copy
 from dataclasses import dataclass, field
 
 from raftkv.clock import Clock
+from raftkv_jepsen.linearizability.memory import MemoryLimit
 
-STEPS_BETWEEN_CLOCK_READS = 2048
+STEPS_BETWEEN_CLOCK_READS = 32
+"""Few, because a step of a custom model may be slow, or return a large state."""
+MIN_STEPS = 2048
+"""A lower `max_steps` counts as this, so that small parts need only one round."""
 
 
 @dataclass(slots=True)
 class Budget:
-    """A limit of steps and of seconds. A search that reaches one returns `unknown`."""
+    """A limit of steps, of seconds and of memory. A search that reaches one returns `unknown`."""
 
     max_steps: int | None = None
     timeout_s: float | None = None
     clock: Clock | None = None
+    memory: MemoryLimit = field(default_factory=MemoryLimit)
     _deadline: float | None = field(init=False, default=None)
 
     def __post_init__(self) -> None:
@@ -24,8 +29,8 @@ class Budget:
             self._deadline = self.clock.now() + self.timeout_s
 
     def spent(self, steps: int) -> bool:
-        """Returns whether a limit is reached. It reads the clock, so call it rarely."""
-        if self.max_steps is not None and steps >= self.max_steps:
+        """Returns whether the steps or the seconds are used up. It reads the clock, so call it rarely."""
+        if self.max_steps is not None and steps >= max(self.max_steps, MIN_STEPS):
             return True
         return self._deadline is not None and self.clock is not None and self.clock.now() >= self._deadline
 

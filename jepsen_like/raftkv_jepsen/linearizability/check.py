@@ -34,6 +34,8 @@ FIRST_STEPS_PER_OPERATION = 32
 """The limit of the first round. Most linearizable parts need less."""
 OWN_RULES = "_has_own_rules"
 """An attribute of a register whose verdict cannot come from comparing intervals, which never calls the model."""
+BEYOND_MEMORY = "parts beyond the memory limit"
+"""The name of a count in a verdict."""
 GROWTH = 4
 """Of the limit from one round to the next."""
 
@@ -69,7 +71,7 @@ def check_linearizable(
         undecided = [
             part
             for part, result in zip(undecided, found, strict=True)
-            if result.validity is Validity.UNKNOWN and not budget.spent(result.steps)
+            if result.validity is Validity.UNKNOWN and not result.lacks_memory and not budget.spent(result.steps)
         ]
         effort *= GROWTH
     verdict = _verdict(operations, parts, [results[part.name] for part in parts])
@@ -95,8 +97,10 @@ def partition(operations: Sequence[Operation], model: Model) -> list[Part]:
 
 def check_part(part: Part, model: Model, budget: Budget) -> SearchResult:
     """Checks one part."""
-    if isinstance(model, CasRegister) and not hasattr(model, OWN_RULES) and unique_writes.applies(part.operations):
-        return _by_intervals(part, model)
+    if isinstance(model, CasRegister) and not hasattr(model, OWN_RULES):
+        effective = [each for each in part.operations if each.f != "write" or not each.is_refused]
+        if unique_writes.applies(effective):
+            return _by_intervals(Part(part.name, effective), model)
     return Search(prepare(part.operations, model), model, budget).run()
 
 
@@ -170,7 +174,8 @@ def _check_round(
     """Searches each part with at most `effort` steps for each of its operations; None: with the whole budget."""
     if executor is None:
         return _check_parts(parts, model, budget, effort)
-    portable = Budget(budget.max_steps, budget.remaining_s(), SystemClock())  # the processes of a machine share that clock
+    clock = SystemClock()  # the processes of a machine share it
+    portable = Budget(budget.max_steps, budget.remaining_s(), clock, budget.memory.for_another_process())
     futures = [executor.submit(_check_task, task, model, portable, effort) for task in _tasks(parts)]
     return [result for future in futures for result in future.result()]
 
@@ -195,12 +200,7 @@ def _tasks(parts: list[Part]) -> Iterator[list[Part]]:
 def _check_task(parts: list[Part], model: Model, budget: Budget, effort: int | None) -> list[SearchResult]:
     """Runs in another process. The order is only returned if it explains a violation."""
     results = _check_parts(parts, model, budget, effort)
-    return [
-        SearchResult(
-            result.validity, result.steps, result.order if result.validity is not Validity.OK else [], result.impossible
-        )
-        for result in results
-    ]
+    return [replace(result, order=[]) if result.validity is Validity.OK else result for result in results]
 
 
 def _verdict(operations: Sequence[Operation], parts: list[Part], results: list[SearchResult]) -> Verdict:
@@ -211,6 +211,8 @@ def _verdict(operations: Sequence[Operation], parts: list[Part], results: list[S
     }
     if undecided := sum(result.validity is Validity.UNKNOWN for result in results):
         counts["undecided parts"] = undecided
+    if too_large := sum(result.lacks_memory for result in results):
+        counts[BEYOND_MEMORY] = too_large
     verdict = Verdict(
         worst([result.validity for result in results]), counts=counts, steps=sum(result.steps for result in results)
     )

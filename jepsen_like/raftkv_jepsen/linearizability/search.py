@@ -45,6 +45,7 @@ class SearchResult:
     steps: int
     order: list[Operation]
     impossible: Operation | None
+    lacks_memory: bool = False
 
 
 @dataclass(slots=True)
@@ -82,6 +83,14 @@ class Search:
 
     def run(self) -> SearchResult:
         """Searches until there is a result or the budget is used up."""
+        try:
+            return self._search()
+        except MemoryError:
+            self._seen.clear()
+            self._transitions.clear()
+        return SearchResult(Validity.UNKNOWN, self.steps, [], None, lacks_memory=True)
+
+    def _search(self) -> SearchResult:
         returns = self._prepared.returns
         stack: list[Configuration | Iterator[Configuration]] = [Configuration(0, 0, 0, self._transitions.initial, None)]
         next_clock_read = STEPS_BETWEEN_CLOCK_READS
@@ -89,6 +98,8 @@ class Search:
             if self.steps >= next_clock_read:
                 if self._budget.spent(self.steps):
                     return self._result(Validity.UNKNOWN)
+                if self._budget.memory.is_exceeded():
+                    raise MemoryError
                 next_clock_read = self.steps + STEPS_BETWEEN_CLOCK_READS
             top = stack[-1]
             if isinstance(top, Configuration):

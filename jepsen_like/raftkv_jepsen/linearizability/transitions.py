@@ -37,6 +37,12 @@ class Transitions:
             raise
         return row
 
+    def clear(self) -> None:
+        """Frees the states. No other method works afterwards."""
+        self._numbers.clear()
+        self._states.clear()
+        self.rows.clear()
+
     def state(self, number: int) -> State:
         """Returns the state with this number."""
         return self._states[number]

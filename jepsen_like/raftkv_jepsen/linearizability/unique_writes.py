@@ -29,7 +29,7 @@ class ValueCluster:
 
 
 def applies(operations: Sequence[Operation]) -> bool:
-    """Returns whether the history has only reads and writes, and no value is written twice."""
+    """For a history without refused writes: returns whether it has only reads and writes, and no value is written twice."""
     written: set[Any] = {None}
     for operation in operations:
         if operation.f == "write":

@@ -27,7 +27,7 @@ class AppendKV(Model):
                 return None
             return (GET, "" if operation.outcome is None else operation.outcome)
         if f in {"put", "append"} and isinstance(operation.argument, str):
-            return (PUT if f == "put" else APPEND, operation.argument)
+            return None if operation.is_refused else (f, operation.argument)
         raise unknown_operation(self, operation)
 
     def step(self, state: State, action: Action) -> Sequence[State]:

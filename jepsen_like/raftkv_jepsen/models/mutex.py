@@ -18,7 +18,7 @@ class Mutex(Model):
     def action(self, operation: Operation) -> Action | None:
         if operation.f not in {"acquire", "release"}:
             raise unknown_operation(self, operation)
-        return operation.f
+        return None if operation.is_refused else operation.f
 
     def step(self, state: State, action: Action) -> Sequence[State]:
         if action == "acquire":

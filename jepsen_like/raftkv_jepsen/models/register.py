@@ -27,7 +27,7 @@ class CasRegister(Model):
         if f == "read":
             return None if open_ended or operation.outcome is UNKNOWN else (READ, operation.outcome)
         if f == "write":
-            return (WRITE, value)
+            return None if operation.is_refused else (WRITE, value)
         if f == "cas" and isinstance(value, tuple) and len(value) == 2:
             return self._cas(value, operation.outcome, open_ended=open_ended)
         raise unknown_operation(self, operation)

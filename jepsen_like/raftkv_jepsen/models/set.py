@@ -26,7 +26,7 @@ class SetModel(Model):
     def action(self, operation: Operation) -> Action | None:
         f, outcome = operation.f, operation.outcome
         if f in {ADD, REMOVE}:
-            return (f, operation.argument)
+            return None if operation.is_refused else (f, operation.argument)
         if f not in {CONTAINS, READ}:
             raise unknown_operation(self, operation)
         if operation.end is None or outcome is UNKNOWN:
