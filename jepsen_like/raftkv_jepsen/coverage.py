@@ -120,7 +120,7 @@ def skipped_by(model: str, history: History) -> list[str]:
 
 def require_response(model: str, history: History) -> None:
     """Raises ModelError if the model checks only calls without a response, which are right whatever the system has done."""
-    if not _checks_a_part(model, history):
+    if all(reason for _, reason in _reasons(model, history)):
         skipped = "".join(f"; skipped {each}" for each in history.skipped[:1])
         reason = f"none of its calls got a response other than a refusal{skipped}{first_error(history)}"
         raise ModelError(f"model {model} has nothing to check in this history, because {reason}")

@@ -7,7 +7,7 @@ from functools import partial
 from itertools import groupby
 
 from raftkv_jepsen.errors import HistoryError
-from raftkv_jepsen.history import LEADER, Event, History, LoadedHistory, Process, fault_periods
+from raftkv_jepsen.history import LEADER, Event, History, LoadedHistory, Operation, Process, fault_periods
 
 _OF_OPERATIONS = frozenset({"invoke", "ok", "fail", "info"})
 """Other events may be added later: a chaos run appends the deletions of leases when it ends."""
@@ -59,13 +59,16 @@ def by_time(history: History) -> History:
     instants = groupby(sorted(range(len(times)), key=times.__getitem__), key=times.__getitem__)
     order = [position for _, positions in instants for position in _concurrent(list(positions), history.events)]
     moved = {old: new for new, old in enumerate(order)}
-    operations = [
-        replace(each, call=moved[each.call], end=None if each.end is None else moved[each.end]) for each in history.operations
-    ]
+    operations = [_moved(each, moved) for each in history.operations]
     operations.sort(key=lambda each: each.call)
     events = [history.events[position] for position in order]
     places = [history.place_of(position) for position in order]
     return replace(history, operations=operations, events=events, places=places, faults=list(fault_periods(events)))
+
+
+def _moved(operation: Operation, moved: dict[int, int]) -> Operation:
+    call, end = moved[operation.call], None if operation.end is None else moved[operation.end]
+    return operation if (call, end) == (operation.call, operation.end) else replace(operation, call=call, end=end)
 
 
 def _times(history: History) -> Iterator[float]:

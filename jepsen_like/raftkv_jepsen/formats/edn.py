@@ -10,20 +10,19 @@ Keywords become `Keyword`, a subclass of str, so that :ok and "ok" differ.
 
 import re
 from collections.abc import Iterator
+from functools import cached_property, lru_cache
 from typing import Any
 
 from raftkv_jepsen.errors import HistoryError
 from raftkv_jepsen.history import MAX_DEPTH, TOO_DEEP
 
 
-class Keyword(str):
+class Keyword(str):  # noqa: SLOT000  (it caches its name)
     """A keyword without its colon; `name` omits the namespace."""
 
-    __slots__ = ()
-
-    @property
+    @cached_property
     def name(self) -> str:
-        return self.rsplit("/", 1)[-1]
+        return str(self.rsplit("/", 1)[-1])
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Keyword) and str.__eq__(self, other)
@@ -31,12 +30,11 @@ class Keyword(str):
     def __ne__(self, other: object) -> bool:
         return not self == other
 
-    def __hash__(self) -> int:
-        return str.__hash__(self)
+    __hash__ = str.__hash__
 
 
 TOKEN = re.compile(
-    r"""[\s,]+ | ;[^\n]*
+    r"""(?: [\s,] | ;[^\n]*
     | (?P<string>"(?:[^"\\]|\\.)*")
     | (?P<open>\#\{|[\[({])
     | (?P<close>[\])}])
@@ -45,6 +43,7 @@ TOKEN = re.compile(
     | (?P<tag>\#[^\s,;"\[\](){}\#]+)
     | (?P<atom>[^\s,;"\[\](){}]+)
     | (?P<meta>\^)
+    ) [\s,]*
     """,
     re.VERBOSE | re.DOTALL,
 )
@@ -98,15 +97,20 @@ def read_all(text: str, offsets: dict[int, int] | None = None) -> Iterator[Any]:
 def _tokens(text: str) -> Iterator[tuple[str, str, int]]:
     place = depth = 0
     for match in TOKEN.finditer(text):
-        if match.start() != place:
+        begin, end = match.span()
+        if begin != place:
             break
-        place = match.end()
+        place = end
         kind = match.lastgroup
-        depth += (kind == "open") - (kind == "close")
-        if depth > MAX_DEPTH:
-            raise HistoryError(f"line {_line(text, place)} {TOO_DEEP}")
-        if kind is not None and kind not in {"tag", "meta"}:
-            yield kind, match.group(), match.start()
+        if kind is None or kind in {"tag", "meta"}:
+            continue
+        if kind == "open":
+            depth += 1
+            if depth > MAX_DEPTH:
+                raise HistoryError(f"line {_line(text, begin)} {TOO_DEEP}")
+        elif kind == "close":
+            depth -= 1
+        yield kind, match[kind], begin
     if place != len(text):
         raise HistoryError(f"line {_line(text, place)}: not EDN: {text[place : place + 20]!r}")
 
@@ -115,6 +119,7 @@ def _line(text: str, place: int) -> int:
     return text.count("\n", 0, place) + 1
 
 
+@lru_cache(maxsize=1024)  # events repeat a few keywords
 def _atom(kind: str, token: str) -> Any:
     if kind == "string":
         return ESCAPE.sub(_unescape, token[1:-1]) if "\\" in token else token[1:-1]

@@ -128,7 +128,7 @@ def _events(maps: Iterable[Any], unit: str, *, has_chosen_order: bool) -> Iterat
 
 
 def _event(fields: dict[Any, Any]) -> Event:
-    kind, process, f, value, key = (_plain(fields.get(name)) for name in ("type", "process", "f", "value", "key"))
+    kind, process, f, value, key = map(_plain, map(fields.get, ("type", "process", "f", "value", "key")))
     if f is None and isinstance(value, tuple):
         f = "txn"  # Elle needs no name
     if kind not in TYPES or process is None or not isinstance(f, str):
@@ -158,8 +158,10 @@ def _fault(f: str, value: Any, time: float | None) -> Event:
 
 def _plain(value: Any) -> Any:
     """Keywords as their names, and collections as hashable values."""
+    if value is None or type(value) is int:  # saves the slower checks
+        return value
     if isinstance(value, edn.Keyword):
-        return str(value.name)
+        return value.name
     if isinstance(value, tuple | list):
         return tuple(_plain(item) for item in value)
     if isinstance(value, frozenset):

@@ -42,7 +42,7 @@ def read_json_lines[T](text: str, convert: Callable[[Any, int], T], skipped: lis
                 raise HistoryError(f"line {number} {_not_json(line, error, is_last=is_last)}") from error
             skipped.append(f"line {number}: a crash has cut it off, so the outcome of its call is unknown")
             continue
-        if line.count("[") + line.count("{") > MAX_DEPTH and is_too_deep(value):
+        if len(line) > 2 * MAX_DEPTH and line.count("[") + line.count("{") > MAX_DEPTH and _is_too_deep(value):
             raise HistoryError(f"line {number} {TOO_DEEP}")
         converted.append(convert(value, number))
     return converted
@@ -63,13 +63,12 @@ def read_json_array(text: str) -> list[Any]:
         raise HistoryError(f"the array {TOO_DEEP}") from None
     except ValueError as error:
         raise HistoryError(f"not a JSON array: {error}") from error
-    if any(map(is_too_deep, elements)):
+    if any(map(_is_too_deep, elements)):
         raise HistoryError(f"the array {TOO_DEEP}")
     return elements
 
 
-def is_too_deep(value: Any) -> bool:
-    """Whether lists and objects are nested beyond MAX_DEPTH."""
+def _is_too_deep(value: Any) -> bool:
     level = [value] if isinstance(value, dict | list) else []
     for _ in range(MAX_DEPTH):
         if not level:
@@ -109,7 +108,7 @@ def process_of(field: Any) -> Process:
 
 def time_of(field: Any) -> float | None:
     """Accepts a number in quotes, as which many encoders write 64-bit integers. Raises HistoryError."""
-    if field is None or isinstance(field, (int, float)):
+    if isinstance(field, (float, int)) or field is None:
         return field
     if isinstance(field, str):
         with suppress(ValueError):
