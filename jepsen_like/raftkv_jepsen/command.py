@@ -17,7 +17,6 @@ from raftkv.clock import SystemClock
 from raftkv_cli.formats.terminal import echo
 from raftkv_cli.main import exit_on_signals_as_process_1
 from raftkv_cli.options.parameter_types import Seconds, SizeType
-from raftkv_jepsen.benchmark import HEADING, measure
 from raftkv_jepsen.checkers import CHECKERS, CheckRequest
 from raftkv_jepsen.checking import find_model, judge
 from raftkv_jepsen.errors import HistoryError, JepsenError
@@ -146,6 +145,8 @@ def check(  # noqa: PLR0917  (click passes them by name)
 )
 def bench(seed: int, timeout: float, jobs: int | None) -> None:
     """Measure the checkers on generated histories."""
+    from raftkv_jepsen.benchmark import HEADING, measure  # noqa: PLC0415  (a check starts faster)
+
     click.echo(HEADING)
     with worker_pool(jobs or os.cpu_count() or 1) as executor:
         for figure in measure(SystemClock(), seed, timeout, executor):
