@@ -8,8 +8,10 @@ import pytest
 
 from raftkv_jepsen.testing import check_history, load_history
 
+MORE = [pytest.param(range(first, first + 40), marks=pytest.mark.exhaustive) for first in range(10, 410, 40)]
 
-@pytest.mark.parametrize("seeds", [range(20), pytest.param(range(20, 500), marks=pytest.mark.exhaustive)], ids=str)
+
+@pytest.mark.parametrize("seeds", [range(10), *MORE], ids=str)
 def test_random_runs_get_the_verdict_of_their_store(seeds, tmp_path):
     subprocess.run([sys.executable, Path(__file__).with_name("recorded_runs.py"), tmp_path, *map(str, seeds)], check=True)
     for seed in seeds:

@@ -332,6 +332,8 @@ def run_pair(scenario, folder, endpoints):
         must_move_on, may_hang = oracle.moved_on, scenario.process_group == "nccl"
         if may_hang and scenario.restarts != "none":  # torch restarts after NCCL's watchdog, which the simulation lacks
             must_move_on, may_hang = ours.unharmed_nodes(), False
+        if scenario.backend != "raftkv" and scenario.victim_node == 0 and scenario.replaced:  # a limit in adoption.md
+            must_move_on, may_hang = set(), True
         reached_within(TORCH_REACTS_S if may_hang else PATIENCE_S, ours.has_ended)
         reached_within(PATIENCE_S, lambda: must_move_on <= ours.outcome().moved_on)
         return Pair(oracle, ours.outcome(), must_move_on)

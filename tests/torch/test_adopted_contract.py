@@ -6,6 +6,7 @@ import signal
 
 import pytest
 
+from raftkv.testing.ports import Ports
 from raftkv.torch._adopt.master import master_ended
 from tests.harness.namespaces import needs_namespaces, with_hosts
 from tests.torch.adoption import C10D, STATIC, outcome
@@ -239,22 +240,16 @@ def test_master_of_a_job_that_recovers_prints_no_rounds(unchanged):
     assert not node.said("the last rounds")
 
 
-@pytest.mark.parametrize("has_member", [False, True], ids=["next master", "next store"])
-async def test_new_store_at_the_port_is_the_same_master_only_beside_its_member(has_member):
+async def test_master_whose_store_accepts_a_new_connection_has_not_ended_although_its_member_is_down():
     connections = asyncio.Queue()
     store = await asyncio.start_server(lambda _, writer: connections.put_nowait(writer), "127.0.0.1", 0)
-    member = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
-    ports = [each.sockets[0].getsockname()[1] for each in (store, member)]
-    async with store, member, asyncio.TaskGroup() as tasks:
-        ended = tasks.create_task(master_ended("127.0.0.1", *ports, 60))
-        first = await connections.get()
-        if not has_member:
-            member.close()
-        first.close()
-        reconnected = tasks.create_task(connections.get())
-        done, (pending,) = await asyncio.wait([ended, reconnected], return_when=asyncio.FIRST_COMPLETED)
-        pending.cancel()
-        store.close_clients()
-        if reconnected in done:
+    with Ports() as ports:
+        async with store, asyncio.TaskGroup() as tasks:
+            ended = tasks.create_task(master_ended("127.0.0.1", store.sockets[0].getsockname()[1], ports.take(), 60))
+            (await connections.get()).close()
+            reconnected = tasks.create_task(connections.get())
+            done, _ = await asyncio.wait([ended, reconnected], return_when=asyncio.FIRST_COMPLETED)
+            assert done == {reconnected}
+            store.close()
             reconnected.result().close()
-    assert (reconnected in done) == has_member
+            await ended
