@@ -10,7 +10,7 @@ from enum import StrEnum
 from typing import Any
 
 from raftkv_jepsen.checkers.training import NOTE_KINDS
-from raftkv_jepsen.doubts import first_error
+from raftkv_jepsen.doubts import WRITES, first_error
 from raftkv_jepsen.errors import HistoryError, JepsenError, ModelError
 from raftkv_jepsen.history import LEADER, Event, History, Operation
 from raftkv_jepsen.store import KINDS, Row
@@ -87,7 +87,6 @@ _NO_RESPONSE = "no response"
 """Such a call is not skipped, because it may explain the responses of others."""
 _REFUSED = "refused"
 """Such a write had no effect."""
-_WRITES = frozenset({"write", "acquire", "release", "add", "remove", "put", "append", "lease_revoke"})
 _NOT_RECORDED = "their response is not recorded"
 
 Reasons = Iterator[tuple[str, str]]
@@ -174,7 +173,7 @@ def _of_operation(model: str, operation: Operation) -> Reasons:
 
 def _exception(model: str, operation: Operation) -> str:
     """Returns why a model skips an operation that it knows; "" if it does not."""
-    if operation.f in _WRITES and operation.is_refused:
+    if operation.f in WRITES and operation.is_refused:
         return _REFUSED
     if operation.f in _NEED_RESPONSE and operation.outcome in {None, ()}:
         return _NOT_RECORDED

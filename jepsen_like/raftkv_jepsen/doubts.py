@@ -3,16 +3,19 @@
 import json
 from collections.abc import Collection, Hashable, Iterator
 from contextlib import suppress
+from datetime import datetime
 from decimal import Decimal
 from typing import Any
 
 from raftkv_jepsen.errors import HistoryError
+from raftkv_jepsen.formats import jepsen
 from raftkv_jepsen.history import FrozenObject, History, Operation, as_json, freeze
 from raftkv_jepsen.models import MODELS, Model
 from raftkv_jepsen.recorded_values import to_json
 from raftkv_jepsen.verdict import Finding, HistoryVerdict
 
 READS = frozenset({"read", "get", "contains", "range"})
+WRITES = frozenset({"write", "acquire", "release", "add", "remove", "put", "append", "lease_revoke"})
 _READ_IN_TXN = "txn with a read"
 
 
@@ -25,13 +28,13 @@ def first_error(history: History, names: Collection[str] | None = None) -> str:
 
 
 def unanswered_reads(model: str | Model, history: History) -> Finding | None:
-    """Returns a finding if a kind of read was tried, and never answered. Writes alone fit any store."""
+    """Returns a finding if a kind of call that may observe the store was tried, and never answered. Writes alone fit any store."""
     tried = {event.f for event in history.events if event.type == "invoke"}
     answered = {event.f for event in history.events if event.type == "ok"}
-    if isinstance(model, Model):
-        names = _reads_of_custom(model, history, tried - answered, answered)
-    elif model in MODELS:
-        names = (tried - answered) & READS
+    if history.format in jepsen.FORMATS:  # there, a failed comparison is `fail`
+        answered |= {"cas"} & {event.f for event in history.events if event.type == "fail"}
+    if isinstance(model, Model) or model in MODELS:
+        names = tried - answered - WRITES
     elif model in {"etcd", "reads"}:
         names = (tried - answered) & {"range"}
     else:
@@ -41,16 +44,6 @@ def unanswered_reads(model: str | Model, history: History) -> Finding | None:
     name = _READ_IN_TXN if model == "list-append" else min(names)
     text = f"no {name} got a response{first_error(history, names)}. Correct that call, or record until the store answers"
     return Finding("unanswered reads", text)
-
-
-def _reads_of_custom(model: Model, history: History, unanswered: set[str], answered: set[str]) -> set[str]:
-    """A model need not declare its reads, and `pop` both reads and writes. Without any result, each call may be the read."""
-    if not unanswered:
-        return unanswered
-    if answered.isdisjoint(READS) and all(each.outcome is None for each in history.operations):
-        return unanswered
-    actions = {each.f: model.action(each) for each in history.operations if each.f in unanswered}
-    return (unanswered & READS) | {name for name, action in actions.items() if action is None or model.reads(action)}
 
 
 def _lacks_answered_read_in_txn(history: History) -> bool:
@@ -160,6 +153,8 @@ def _untyped(value: Any) -> Hashable:
         as_in_json = {"True": "true", "False": "false"}.get(text, text)
         parsed = freeze(json.loads(as_in_json, parse_float=lambda digits: to_json(Decimal(digits))))
         return parsed if isinstance(parsed, str) else _untyped(parsed)
+    with suppress(ValueError, OverflowError):
+        return str(to_json(datetime.fromisoformat(text)))
     return text
 
 

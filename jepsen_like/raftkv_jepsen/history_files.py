@@ -18,7 +18,8 @@ from raftkv_jepsen.order import by_time, concatenate
 
 INCOMPLETE = ".incomplete"
 WORKERS = "workers"
-"""The process of the `unrecorded` event about calls that workers have not saved."""
+"""The process of the `unrecorded` event whose value is the number of workers that have recorded in their own memory."""
+_FILE_NUMBERS = count()
 _RECORDER_FILE = re.compile(r"recorder-(\w+)-\d+-\d+\.jsonl")
 
 
@@ -28,7 +29,7 @@ def create_file(directory: Path, *, has_own_clock: bool) -> Path:
     if not has_own_clock:
         with suppress(OSError):
             clock = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii")[:6]
-    for number in count():
+    for number in _FILE_NUMBERS:
         path = directory / f"recorder-{clock}-{os.getpid()}-{number}.jsonl"
         with suppress(FileExistsError):
             path.touch(exist_ok=False)
@@ -80,11 +81,14 @@ def load_history(path: str | Path, *more: str | Path, order: Literal["lines", "t
     return by_time(_concatenate(texts))
 
 
-def require_complete(history: History, *, has_other_files: bool = False) -> None:
-    """Raises HistoryError for an `unrecorded` event. Other files may be those that the workers have saved since."""
+def require_complete(history: History, *, other_files: int = 0) -> None:
+    """Raises HistoryError for an `unrecorded` event, unless it counts workers, and each can have saved one of the other files."""
     for position, event in enumerate(history.events):
-        if event.type == "unrecorded" and not (has_other_files and event.process == WORKERS):
-            raise HistoryError(f"{history.place_of(position)}: the history is incomplete: {event.error}")
+        if event.type != "unrecorded":
+            continue
+        if event.process == WORKERS and isinstance(event.value, int) and 0 < event.value <= other_files:
+            continue
+        raise HistoryError(f"{history.place_of(position)}: the history is incomplete: {event.error}")
 
 
 def _sizes(paths: list[Path]) -> dict[Path, int]:
@@ -119,17 +123,20 @@ def _clock_of(path: Path) -> str | None:
 
 def _concatenate(texts: dict[Path, str]) -> History:
     has_unique_names = len({each.name for each in texts}) == len(texts)
-    files, empty = {}, []
-    for path, text in texts.items():
-        if not text.strip():
-            empty.append(f"{path}: the file is empty")
-            continue
-        history = formats.load(path, text, has_chosen_order=True, may_be_cut=bool(_clock_of(path)))
+    empty = [path for path, text in texts.items() if not text.strip()]
+    files = {
+        path.name if has_unique_names else str(path): formats.load(
+            path, text, has_chosen_order=True, may_be_cut=bool(_clock_of(path))
+        )
+        for path, text in texts.items()
+        if text.strip()
+    }
+    incomplete = {name: each for name, each in files.items() if any(event.type == "unrecorded" for event in each.events)}
+    for name, history in incomplete.items():
         try:
-            require_complete(history, has_other_files=len(texts) > 1)
+            require_complete(history, other_files=(len(files) - len(incomplete)) // len(incomplete))
         except HistoryError as error:
-            raise HistoryError(f"{path}, {error}") from error
-        files[path.name if has_unique_names else str(path)] = history
+            raise HistoryError(f"{name}, {error}") from error
     joined = concatenate(files)
-    joined.skipped += empty
+    joined.skipped += [f"{path}: the file is empty" for path in empty]
     return joined

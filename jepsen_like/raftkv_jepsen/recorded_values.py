@@ -10,7 +10,7 @@
 | a `timedelta` | seconds |
 | a `UUID` | its string |
 | an enum | its value |
-| a dataclass | an object with the fields that it compares |
+| a dataclass | an object with all of its fields |
 """
 
 import json
@@ -47,7 +47,7 @@ def to_json(value: Any, depth: int = 1) -> Any:  # noqa: PLR0911  (a table of ty
     if isinstance(value, Sequence) and not isinstance(value, (str, bytes, bytearray, memoryview)):
         return [to_json(each, depth + 1) for each in value]
     if is_dataclass(value) and not isinstance(value, type):
-        return _object({each.name: getattr(value, each.name) for each in fields(value) if each.compare}, depth + 1)
+        return _object({each.name: getattr(value, each.name) for each in fields(value)}, depth + 1)
     return _scalar(value)
 
 

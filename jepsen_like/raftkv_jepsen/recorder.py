@@ -1,5 +1,6 @@
 """Records the calls of a test as a history."""
 
+import atexit
 import heapq
 import os
 import threading
@@ -164,14 +165,22 @@ class Recorder:
         Path(path).write_bytes(b"".join(map(encode, events)))
 
     def _take_events(self) -> list[Event]:
-        self._unread.clear()
         with self._lock:
-            events = list(self._events)
-        if self._unread.exist():
-            events.append(
-                Event("unrecorded", history_files.WORKERS, "call", time=self._clock.now(), error=unread_calls.PROBLEM)
-            )
-        return events
+            return [*self._events, *self._calls_of_workers()]
+
+    def _calls_of_workers(self) -> list[Event]:
+        """Returns an event if workers have recorded elsewhere."""
+        if not (workers := self._unread.count()):
+            return []
+        process = history_files.WORKERS if self._directory is None else "recorder"
+        return [Event("unrecorded", process, "call", workers, time=self._clock.now(), error=unread_calls.PROBLEM)]
+
+    def _end_process(self) -> None:
+        """Another process may check the directory later."""
+        if self._directory is not None and self._directory.exists():
+            with self._lock:
+                for event in self._calls_of_workers():
+                    self._append(event)
 
 
 _RECORDERS: WeakSet[Recorder] = WeakSet()
@@ -180,6 +189,12 @@ _RECORDERS: WeakSet[Recorder] = WeakSet()
 def _after_fork() -> None:
     for recorder in _RECORDERS:
         recorder._begin_process()  # noqa: SLF001  (of this module)
+
+
+@atexit.register  # runs before the function of unread_calls.py, which was registered earlier
+def _at_exit() -> None:
+    for recorder in list(_RECORDERS):
+        recorder._end_process()  # noqa: SLF001  (as above)
 
 
 os.register_at_fork(after_in_child=_after_fork)

@@ -2,9 +2,10 @@
 
 A worker has its own copy of a module's recorder, by a fork or by importing the module again. Its calls stay in its memory, or go to
 another directory if the import chooses a new name. So at its first call, a worker creates an empty file in the temporary directory,
-whose name has the destination of the calls and the ids of its ancestors. Saving or reading that destination deletes the file.
+whose name has the destination of the calls and the ids of its ancestors. The program deletes the files of its workers when it exits.
 """
 
+import atexit
 import os
 import tempfile
 from contextlib import suppress
@@ -17,6 +18,8 @@ from weakref import WeakSet
 PROBLEM = (
     "worker processes have recorded calls that this history lacks: create one Recorder with a directory, and pass it to them"
 )
+_MEMORY = "memory-"
+_IMPORTED_BY = os.getpid()
 
 
 class UnreadCalls:
@@ -24,7 +27,6 @@ class UnreadCalls:
 
     def __init__(self, directory: Path | None) -> None:
         self._directory = directory
-        self._created_by = os.getpid()
         self._marked_by: int | None = None
         self._earlier = _of_descendants()
         _OF_RECORDERS.add(self)
@@ -32,33 +34,33 @@ class UnreadCalls:
     def mark(self) -> None:
         """Call it before each call. It has no effect outside a worker."""
         pid = os.getpid()
-        if self._marked_by != pid and (pid != self._created_by or parent_process() is not None):
+        if self._marked_by != pid and _is_worker():
+            destination = f"{_MEMORY}{pid}" if self._directory is None else _digest(self._directory)
             _folder().mkdir(mode=0o700, exist_ok=True)
-            (_folder() / f"{self._destination()}.{_ancestors(pid)}.").touch()
+            (_folder() / f"{destination}.{_ancestors(pid)}.").touch()
         self._marked_by = pid
 
-    def clear(self) -> None:
-        """Call it when this process's calls are saved or read."""
-        if self._marked_by == os.getpid():
-            _clear(self._destination())
-        self._marked_by = None
-
-    def exist(self) -> bool:
-        """Whether a worker of this process has such calls, and began to record them after this recorder was created."""
-        visible = {each._destination() for each in list(_OF_RECORDERS)}  # noqa: SLF001  (the same class)
-        return any(name.partition(".")[0] not in visible for name in _of_descendants() - self._earlier)
-
-    def _destination(self) -> str:
-        return f"{os.getpid()}-{id(self)}" if self._directory is None else _digest(self._directory)
+    def count(self) -> int:
+        """Returns in how many other memories, or other directories, workers have begun to record since this recorder was created."""
+        destinations = {name.partition(".")[0] for name in _of_descendants() - self._earlier}
+        in_memory = {each for each in destinations if each.startswith(_MEMORY)}
+        if self._directory is None:
+            return len(in_memory)
+        directories = [each._directory for each in list(_OF_RECORDERS)]  # noqa: SLF001  (the same class)
+        return len(destinations - in_memory - {_digest(each) for each in directories if each is not None})
 
     @staticmethod
     def read_directory(directory: Path) -> bool:
         """Notes that the directory is read. Returns whether such calls exist for a recorder of this process that writes to it."""
-        _clear(_digest(directory))
-        return any(each.exist() for each in list(_OF_RECORDERS) if each._directory == directory)  # noqa: SLF001  (as above)
+        _delete({name for name in _names() if name.startswith(f"{_digest(directory)}.")})
+        return any(each.count() for each in list(_OF_RECORDERS) if each._directory == directory)  # noqa: SLF001  (as above)
 
 
 _OF_RECORDERS: WeakSet[UnreadCalls] = WeakSet()
+
+
+def _is_worker() -> bool:
+    return os.getpid() != _IMPORTED_BY or parent_process() is not None
 
 
 def _folder() -> Path:
@@ -86,7 +88,12 @@ def _of_descendants() -> set[str]:
     return {name for name in _names() if f".{os.getpid()}." in name}
 
 
-def _clear(destination: str) -> None:
-    for name in _names():
-        if name.startswith(f"{destination}."):
-            (_folder() / name).unlink(missing_ok=True)
+def _delete(names: set[str]) -> None:
+    for name in names:
+        (_folder() / name).unlink(missing_ok=True)
+
+
+@atexit.register
+def _clean_up() -> None:
+    if not _is_worker():
+        _delete(_of_descendants())

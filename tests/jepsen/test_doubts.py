@@ -1,6 +1,7 @@
 """A fault of the test gives neither `ok` nor a violation, and a correct test beside it keeps its verdict."""
 
 from contextlib import suppress
+from datetime import UTC, datetime
 
 import pytest
 
@@ -54,7 +55,8 @@ class StackOfText(Stack):
         ("append-kv", ("put", "a", None), ("get", None)),
         ("list-append", ("txn", [["append", "x", 1]], [["append", "x", 1]]), ("txn", [["r", "x", None]])),
         ("etcd", ("put", {"key": "a", "value": "1"}, {"revision": 2}), ("range", {"key": "a"})),
-        (Stack(), ("push", 1, None), ("pop", None)),
+        ("cas-register", ("write", 1, None), ("cas", (1, 2))),
+        (Stack(), ("push", 1, 1), ("pop", None)),
     ],
 )
 def test_writes_alone_are_unknown_if_every_read_has_raised(model, write, read, no_effect, tmp_path):
@@ -81,7 +83,7 @@ def test_some_errors_or_no_reads_at_all_keep_the_verdict():
     assert validity("register", ("write", 1, None), ("read", None, TYPO), ("read", None, 1)) == "ok"
     assert validity("register", ("write", 1, TYPO), ("read", None, None)) == "ok"
     assert validity("register", ("write", 1, None)) == "ok"
-    assert validity(Stack(), ("push", 1, TYPO), ("pop", None, 1)) == "ok"
+    assert validity(Stack(), ("push", 2, None), ("push", 1, TYPO), ("pop", None, 1)) == "ok"
     assert validity("cas-register", ("read", None, TYPO), ("cas", (1, 2), True)) == "violation"
 
 
@@ -122,6 +124,7 @@ def test_a_write_of_false_may_repeat_its_argument():
         (1.5, b"1.50"),
         ("1", 1),
         (True, "True"),
+        (datetime(2027, 1, 8, tzinfo=UTC), b"2027-01-08 00:00:00+00:00"),
         ({"n": 1, "é": "é"}, {b"n": b"1", "é".encode(): "é".encode()}),
         ({"n": [1]}, '{"n": [1]}'),
     ],

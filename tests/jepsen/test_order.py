@@ -94,9 +94,10 @@ def test_a_verdict_of_both_orders_stands(check, seen, code):
     assert check(operation(2, "write", 1, 5, 6) + WRITE + operation(3, "read", seen, 7, 8)) == (code, "")
 
 
-def test_an_index_that_goes_back_needs_an_order(check):
+@pytest.mark.parametrize("kind", [int, float, str])
+def test_an_index_that_goes_back_needs_an_order(check, kind):
     def dump(events):
-        return json.dumps([each | {"index": each.pop("time")} for each in map(dict, events)])
+        return json.dumps([each | {"index": kind(each.pop("time"))} for each in map(dict, events)])
 
     code, error = check(FRESH, dump=dump)
     assert (code, "index goes back at element 3" in error, "--order lines" in error) == (2, True, True)

@@ -32,7 +32,7 @@ NOON = datetime(2027, 1, 8, 12, tzinfo=UTC)
 @dataclass
 class Row:
     price: Decimal
-    fetched_by: int = field(default=0, compare=False)
+    item: int = field(default=0, compare=False)
 
 
 def write_and_read(recorder, written, seen):
@@ -49,7 +49,7 @@ def write_and_read(recorder, written, seen):
         ((b"\xff", {10, 2}, {1: True, None: 1.0}, Level.LOW), '["\\u00ff", [10, 2], {"1": true, "null": 1.0}, 1]'),
         (MappingProxyType({b"a": memoryview(b"1"), (1, 2): deque([3])}), '{"a": "1", "[1, 2]": [3]}'),
         ([Decimal("1.00"), Decimal("0.10"), Decimal("0.100000000000000000010")], '[1, 0.1, "0.10000000000000000001"]'),
-        ([UUID(int=1), Color.RED, Row(Decimal(2))], '["00000000-0000-0000-0000-000000000001", "red", {"price": 2}]'),
+        ([UUID(int=1), Color.RED, Row(Decimal(2))], '["00000000-0000-0000-0000-000000000001", "red", {"price": 2, "item": 0}]'),
         ([date(2027, 1, 8), NOON, timedelta(milliseconds=1500)], '["2027-01-08", "2027-01-08T12:00:00+00:00", 1.5]'),
     ],
 )
@@ -66,7 +66,7 @@ def test_a_value_has_this_form_in_a_file(value, text, tmp_path):
         ({1: 0.5}, {1.0: Decimal("0.5")}, {1.5: 0.5}),
         ({1, 10}, {Decimal(10), 1.0}, {1, 11}),
         (NOON, NOON.astimezone(timezone(timedelta(hours=2))), NOON + timedelta(microseconds=1)),
-        (Row(Decimal("1.5"), 1), Row(Decimal("1.50"), 2), Row(Decimal(2))),
+        (Row(Decimal("1.5"), 1), Row(Decimal("1.50"), 1), Row(Decimal("1.5"), 2)),
         (float("nan"), Decimal("NaN"), 0),
     ],
 )
@@ -121,7 +121,7 @@ recorder = Recorder(directory)
 def read(number):
     with recorder.call("read") as call:
         call.result = None
-    if "glob" in check:
+    if "glob" in check or "#" in check:
         recorder.save(f"saved-{os.getpid()}")
 
 def saved(*others):
@@ -146,6 +146,8 @@ LOST = "create one Recorder with a directory, and pass it to them"
     [
         *((method, "None", "recorder.history()", LOST) for method in ("fork", "spawn", "forkserver")),
         ("fork", "None", "saved()", LOST),
+        ("fork", "None", "recorder.history()  # although the workers save", LOST),
+        ("fork", "None", "saved(recorder.save('second') or 'second')", LOST),
         ("forkserver", "tempfile.mkdtemp()", "load_history(directory)", LOST),
         ("fork", "tempfile.mkdtemp()", "load_history(directory)", "violation"),
         *((method, "'run'", "recorder.history()", "violation") for method in ("spawn", "forkserver")),
@@ -159,7 +161,11 @@ def test_the_stale_reads_of_workers_are_kept_or_the_check_fails(method, director
         done = subprocess.run(
             command, cwd=tmp_path, env=os.environ | {"TMPDIR": short}, capture_output=True, text=True, check=True
         )
-        assert bool(list(Path(short).glob("raftkv-jepsen-*/*"))) == (expected == LOST)
+        assert not list(Path(short).glob("raftkv-jepsen-*/*"))
+        if "mkdtemp" in directory and expected == LOST:  # the verdict of a later command
+            (own,) = (file.parent for file in Path(short).glob("*/*.jsonl") if '"write"' in file.read_text())
+            with pytest.raises(HistoryError, match=LOST):
+                load_history(own)
     assert done.stdout.strip().endswith(expected), done.stderr
 
 

@@ -52,6 +52,13 @@ DOUBTFUL = {
     "a date as time": (BEGINNING + STALE % '"value":1,"time":"12:00"', "line 4: time must be a number, not '12:00'"),
     "mistyped type": (CONSOLE + "INFO  jepsen.util - 1	:okk	:read	2\n", "line 5 is not an operation"),
     "mistyped process": (CONSOLE + "INFO  jepsen.util - 7	:ok	:read	2\n", "line 5: .* without an invocation"),
+    "missing colon": (CONSOLE + "INFO  jepsen.util - 1\tok\t:read\t2\n", "line 5 is not an operation"),
+    "cut log": (CONSOLE + "INFO  jeps", "line 5 may be a cut"),
+    "another independent key": (
+        EDN_WRITE.replace("1}", "[:a 1]}", 1).replace(" 1}", " [:b 1]}")
+        + "{:type :invoke :process 1 :f :read :value [:a nil]}",
+        "form 2: the response has another key",
+    ),
     "EDN": (EDN_WRITE + EDN_STRAY_RESPONSE, "form 4: .* without an invocation"),
     "val in EDN": (EDN_WRITE.replace("value", "val"), "form 1: .*'val' but no 'value'"),
 }
@@ -74,7 +81,7 @@ def test_extra_fields_quoted_times_and_a_decimal_point_change_no_verdict(check, 
 
 
 def test_console_log_may_end_with_other_text(check):
-    assert check(CONSOLE + "INFO  jepsen.util - 1	:ok	:read	1\nEverything looks good!")[0] == 0
+    assert check(CONSOLE + "INFO  jepsen.util - 1	:ok	:read	1\nEverything looks good!\n")[0] == 0
 
 
 def test_cut_line_of_a_recorders_own_file_is_an_unknown_call(check):

@@ -24,10 +24,13 @@ def is_certain(history: History) -> bool:
 
 
 def split(history: History) -> History:
-    """Moves the keys out of the values. Raises HistoryError if an operation has none."""
+    """Moves the keys out of the values. Raises HistoryError if an operation has none, or a write has two."""
     for each in history.operations:
         if not _has_key(each):
             raise HistoryError(f"{history.place_of(each.call)}: the value is not [key value]: {each!s:.200}")
+        response = None if each.end is None or each.f == "read" else history.events[each.end].value
+        if isinstance(response, tuple) and len(response) == 2 and response[0] != each.argument[0]:
+            raise HistoryError(f"{history.place_of(each.end or 0)}: the response has another key than its call: {each!s:.200}")
     keyed = replace(history, operations=list(map(with_key, history.operations)))
     return jepsen.without_nil_reads(keyed) if history.format in jepsen.EDN_FORMATS else keyed
 

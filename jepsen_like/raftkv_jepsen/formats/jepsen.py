@@ -21,7 +21,7 @@ from raftkv_jepsen.history import Event, EventType, History, pair
 
 LOG_LINE = re.compile(r"\bjepsen\.\S+.*?[-:]\s+(\S+)\s+:(invoke|ok|fail|info)\s+:(\S+)(?:[ \t]+(.*))?$")
 """`INFO  jepsen.util - 3<TAB>:invoke<TAB>:cas<TAB>[0 3]`. Later releases have a time before the level and a thread after it."""
-LIKE_LOG_LINE = re.compile(r"\bjepsen\.\S+.*?[-:]\s+\d+\s+:|\s:(?:invoke|ok|fail)\s+:")
+LIKE_LOG_LINE = re.compile(r"\bjepsen\.\S+.*?[-:]\s+\d+\s+:|\bjepsen\.util\s*[-:]\s+\d|\s:(?:invoke|ok|fail)\s+:")
 """Matches such a line even if it has a typing error."""
 EDN_EVENT = re.compile(r"[\[(]?\s*(?:#\S*\s*)?\{[^{}]*:(?:type|process)\b")
 NANOSECONDS = 1e9
@@ -43,11 +43,14 @@ def read_console_log(text: str) -> History:
 
 def _log_events(text: str) -> Iterator[tuple[str, Event]]:
     """Yields each event with its place in the file."""
-    for number, line in enumerate(text.split("\n"), 1):
+    lines = text.split("\n")
+    for number, line in enumerate(lines, 1):
         match = LOG_LINE.search(line)
         if match is None:
             if LIKE_LOG_LINE.search(line):
                 raise HistoryError(f"line {number} is not an operation with process, type and function: correct or delete it")
+            if number == len(lines) and line.strip():
+                raise HistoryError(f"line {number} may be a cut or mistyped operation: correct it, or end it with a line feed")
             continue
         process, kind, f, rest = match.groups()
         try:
@@ -108,13 +111,13 @@ def read_json(elements: list[Any], *, has_chosen_order: bool) -> History:
 
 
 def _events(maps: Iterable[Any], unit: str, *, has_chosen_order: bool) -> Iterator[tuple[str, Event]]:
-    latest_index = -1
+    latest_index = -1.0
     for number, form in enumerate(maps, 1):
         place = f"{unit} {number}"
         if not isinstance(form, Mapping):
             raise HistoryError(f"{place} is not an event: {form!r:.60}")
         fields = {_plain(name): value for name, value in form.items()}
-        if isinstance(index := fields.get("index"), int) and not has_chosen_order:
+        if not has_chosen_order and (index := _number(fields.get("index"))) is not None:
             if index < latest_index:
                 raise HistoryError(
                     f"the index goes back at {place}: sort the events by it, pass --order lines if they are in real-time order,"
@@ -127,6 +130,13 @@ def _events(maps: Iterable[Any], unit: str, *, has_chosen_order: bool) -> Iterat
             raise HistoryError(f"{place}: {error}") from None
 
 
+def _number(field: Any) -> float | None:
+    try:
+        return time_of(field)
+    except HistoryError:
+        return None
+
+
 def _event(fields: dict[Any, Any]) -> Event:
     kind, process, f, value, key = map(_plain, map(fields.get, ("type", "process", "f", "value", "key")))
     if f is None and isinstance(value, tuple):
@@ -134,8 +144,8 @@ def _event(fields: dict[Any, Any]) -> Event:
     if kind not in TYPES or process is None or not isinstance(f, str):
         raise HistoryError("not an event with :type, :process and :f")
     if _is_nemesis(process):
-        time = fields.get("time")
-        return _fault(f, fields.get("value"), time / NANOSECONDS if isinstance(time, (int, float)) else None)
+        time = _number(fields.get("time"))
+        return _fault(f, fields.get("value"), None if time is None else time / NANOSECONDS)
     if not FIELDS.issuperset(fields):
         check_extra_fields(kind, fields)
     time, error = time_of(fields.get("time")), fields.get("error")

@@ -38,7 +38,8 @@ class MemoryLimit:
 
         resident = psutil.Process().memory_info().rss
         if self._ceiling is None:
-            self._ceiling = resident + (self._max_bytes or available_bytes() // 2) // self._processes
+            max_bytes = available_bytes() // 2 if self._max_bytes is None else self._max_bytes
+            self._ceiling = resident + max_bytes // self._processes
         self._measure_at = now + INTERVAL_S
         return resident > self._ceiling
 
