@@ -47,7 +47,7 @@ def test_jobs_of_both_versions_keep_their_processes_and_checkpoints(last_release
                 wait_for_checkpoints(job, agent)
                 assert job.steps().workers == 2
                 job.preempt()
-                assert agent.wait() == 0
+                assert agent.wait() == {"old": 0, "new": 75}[job.job]
                 last, *earlier = job.checkpoints(shards=True)
                 assert agent.said(r"begins with (\S+)") == [str(trees[job.job] / "raftkv/__init__.py")] * 2
                 assert agent.said(r"stopped after (\d+)") == [str(last.step)] * 2
