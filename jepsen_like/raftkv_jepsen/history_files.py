@@ -17,8 +17,6 @@ from raftkv_jepsen.history import History, read_text
 from raftkv_jepsen.order import by_time, concatenate
 
 INCOMPLETE = ".incomplete"
-WORKERS = "workers"
-"""The process of the `unrecorded` event whose value is the number of workers that have recorded in their own memory."""
 _FILE_NUMBERS = count()
 _RECORDER_FILE = re.compile(r"recorder-(\w+)-\d+-\d+\.jsonl")
 
@@ -65,7 +63,7 @@ def load_history(path: str | Path, *more: str | Path, order: Literal["lines", "t
     if order == "lines":
         raise HistoryError("several files can only be merged by time, not by lines")
     for each in paths:
-        if each.is_dir() and unread_calls.UnreadCalls.read_directory(each.resolve()):
+        if each.is_dir() and unread_calls.UnreadCalls.exist_beside(each.resolve()):
             raise HistoryError(unread_calls.PROBLEM)
     sizes = _sizes(paths)
     if order is None and len(set(map(_clock_of, sizes)) - {None}) > 1:
@@ -81,14 +79,11 @@ def load_history(path: str | Path, *more: str | Path, order: Literal["lines", "t
     return by_time(_concatenate(texts))
 
 
-def require_complete(history: History, *, other_files: int = 0) -> None:
-    """Raises HistoryError for an `unrecorded` event, unless it counts workers, and each can have saved one of the other files."""
+def require_complete(history: History) -> None:
+    """Raises HistoryError for an `unrecorded` event."""
     for position, event in enumerate(history.events):
-        if event.type != "unrecorded":
-            continue
-        if event.process == WORKERS and isinstance(event.value, int) and 0 < event.value <= other_files:
-            continue
-        raise HistoryError(f"{history.place_of(position)}: the history is incomplete: {event.error}")
+        if event.type == "unrecorded":
+            raise HistoryError(f"{history.place_of(position)}: the history is incomplete: {event.error}")
 
 
 def _sizes(paths: list[Path]) -> dict[Path, int]:
@@ -131,12 +126,7 @@ def _concatenate(texts: dict[Path, str]) -> History:
         for path, text in texts.items()
         if text.strip()
     }
-    incomplete = {name: each for name, each in files.items() if any(event.type == "unrecorded" for event in each.events)}
-    for name, history in incomplete.items():
-        try:
-            require_complete(history, other_files=(len(files) - len(incomplete)) // len(incomplete))
-        except HistoryError as error:
-            raise HistoryError(f"{name}, {error}") from error
     joined = concatenate(files)
+    require_complete(joined)
     joined.skipped += [f"{path}: the file is empty" for path in empty]
     return joined

@@ -10,7 +10,7 @@
 | a `timedelta` | seconds |
 | a `UUID` | its string |
 | an enum | its value |
-| a dataclass | an object with all of its fields |
+| a dataclass | an object, if it compares all of its fields |
 """
 
 import json
@@ -47,6 +47,10 @@ def to_json(value: Any, depth: int = 1) -> Any:  # noqa: PLR0911  (a table of ty
     if isinstance(value, Sequence) and not isinstance(value, (str, bytes, bytearray, memoryview)):
         return [to_json(each, depth + 1) for each in value]
     if is_dataclass(value) and not isinstance(value, type):
+        if not all(each.compare for each in fields(value)):
+            raise TypeError(
+                f"cannot record {value!r:.100}, which does not compare all fields: pass those that matter as a dict"
+            )
         return _object({each.name: getattr(value, each.name) for each in fields(value)}, depth + 1)
     return _scalar(value)
 

@@ -170,10 +170,9 @@ class Recorder:
 
     def _calls_of_workers(self) -> list[Event]:
         """Returns an event if workers have recorded elsewhere."""
-        if not (workers := self._unread.count()):
+        if not self._unread.exist():
             return []
-        process = history_files.WORKERS if self._directory is None else "recorder"
-        return [Event("unrecorded", process, "call", workers, time=self._clock.now(), error=unread_calls.PROBLEM)]
+        return [Event("unrecorded", "recorder", "call", time=self._clock.now(), error=unread_calls.PROBLEM)]
 
     def _end_process(self) -> None:
         """Another process may check the directory later."""

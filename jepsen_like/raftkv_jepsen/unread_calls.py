@@ -18,7 +18,6 @@ from weakref import WeakSet
 PROBLEM = (
     "worker processes have recorded calls that this history lacks: create one Recorder with a directory, and pass it to them"
 )
-_MEMORY = "memory-"
 _IMPORTED_BY = os.getpid()
 
 
@@ -30,33 +29,30 @@ class UnreadCalls:
         self._marked_by: int | None = None
         self._earlier = _of_descendants()
         _OF_RECORDERS.add(self)
+        if directory is not None:
+            _OWN_DIRECTORIES.add(_digest(directory))
 
     def mark(self) -> None:
         """Call it before each call. It has no effect outside a worker."""
         pid = os.getpid()
         if self._marked_by != pid and _is_worker():
-            destination = f"{_MEMORY}{pid}" if self._directory is None else _digest(self._directory)
+            destination = f"memory-{pid}" if self._directory is None else _digest(self._directory)
             _folder().mkdir(mode=0o700, exist_ok=True)
             (_folder() / f"{destination}.{_ancestors(pid)}.").touch()
         self._marked_by = pid
 
-    def count(self) -> int:
-        """Returns in how many other memories, or other directories, workers have begun to record since this recorder was created."""
-        destinations = {name.partition(".")[0] for name in _of_descendants() - self._earlier}
-        in_memory = {each for each in destinations if each.startswith(_MEMORY)}
-        if self._directory is None:
-            return len(in_memory)
-        directories = [each._directory for each in list(_OF_RECORDERS)]  # noqa: SLF001  (the same class)
-        return len(destinations - in_memory - {_digest(each) for each in directories if each is not None})
+    def exist(self) -> bool:
+        """Whether a worker has begun to record since this recorder was created, other than in a directory of this process."""
+        return any(name.partition(".")[0] not in _OWN_DIRECTORIES for name in _of_descendants() - self._earlier)
 
     @staticmethod
-    def read_directory(directory: Path) -> bool:
-        """Notes that the directory is read. Returns whether such calls exist for a recorder of this process that writes to it."""
-        _delete({name for name in _names() if name.startswith(f"{_digest(directory)}.")})
-        return any(each.count() for each in list(_OF_RECORDERS) if each._directory == directory)  # noqa: SLF001  (as above)
+    def exist_beside(directory: Path) -> bool:
+        """Whether such calls exist for a recorder of this process that writes to the directory."""
+        return any(each.exist() for each in list(_OF_RECORDERS) if each._directory == directory)  # noqa: SLF001  (as above)
 
 
 _OF_RECORDERS: WeakSet[UnreadCalls] = WeakSet()
+_OWN_DIRECTORIES: set[str] = set()
 
 
 def _is_worker() -> bool:
@@ -78,22 +74,14 @@ def _ancestors(pid: int) -> str:
     return ".".join(str(each.pid) for each in psutil.Process(pid).parents()[:20])
 
 
-def _names() -> list[str]:
-    with suppress(FileNotFoundError):
-        return [each.name for each in _folder().iterdir()]
-    return []
-
-
 def _of_descendants() -> set[str]:
-    return {name for name in _names() if f".{os.getpid()}." in name}
-
-
-def _delete(names: set[str]) -> None:
-    for name in names:
-        (_folder() / name).unlink(missing_ok=True)
+    with suppress(FileNotFoundError):
+        return {each.name for each in _folder().iterdir() if f".{os.getpid()}." in each.name}
+    return set()
 
 
 @atexit.register
 def _clean_up() -> None:
     if not _is_worker():
-        _delete(_of_descendants())
+        for name in _of_descendants():
+            (_folder() / name).unlink(missing_ok=True)

@@ -157,6 +157,7 @@ def test_independent_keys_are_checked_by_key_unless_they_may_be_values(check, in
 
 def test_independent_keys_work_with_compare_and_set_and_with_sets(check):
     assert check("cas-register", edn(*WRITES, ("cas", "[:x [1 3]]", "[:x [1 3]]"), ("read", "[:x nil]", "[:x 3]")))[0] == 0
+    assert check("cas-register", edn(*WRITES, ("cas", "[:x [1 3]]", "[:x false]"), ("read", "[:x nil]", "[:x 3]")))[0] == 1
     assert check("set", edn(*WRITES, ("read", "[:x nil]", "[:x #{1}]")).replace("write", "add"))[0] == 0
 
 

@@ -34,6 +34,7 @@ def test_console_failed_cas_means_that_the_comparison_was_false() -> None:
     right = console(*written, "1 :invoke :cas\t[2 4]", "1 :fail :cas\t[2 4]")
     assert judged(refused, CasRegister()) is Validity.VIOLATION
     assert judged(right, CasRegister()) is Validity.OK
+    assert judged(console(*written, "1 :invoke :cas\t[3 4]", "1 :ok :cas\tfalse"), CasRegister()) is Validity.VIOLATION
 
 
 def test_console_timed_out_read_is_dropped_and_info_stays_open() -> None:

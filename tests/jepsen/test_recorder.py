@@ -32,7 +32,12 @@ NOON = datetime(2027, 1, 8, 12, tzinfo=UTC)
 @dataclass
 class Row:
     price: Decimal
-    item: int = field(default=0, compare=False)
+    item: int = 0
+
+
+@dataclass
+class Fetched:
+    at: int = field(compare=False)
 
 
 def write_and_read(recorder, written, seen):
@@ -84,7 +89,9 @@ def cyclic():
     return value
 
 
-@pytest.mark.parametrize("value", [object(), {1: "a", "1": "b"}, cyclic()], ids=["object", "equal keys", "cyclic"])
+@pytest.mark.parametrize(
+    "value", [object(), {1: "a", "1": "b"}, cyclic(), Fetched(1)], ids=["object", "equal keys", "cyclic", "uncompared"]
+)
 @pytest.mark.parametrize("is_argument", [False, True])
 def test_a_value_that_cannot_be_recorded_fails_the_check_although_its_error_is_lost(value, is_argument, tmp_path, capsys):
     recorders = [write_and_read(Recorder(directory), 1, 1) for directory in (None, tmp_path / "run")]
@@ -151,7 +158,9 @@ LOST = "create one Recorder with a directory, and pass it to them"
         ("forkserver", "tempfile.mkdtemp()", "load_history(directory)", LOST),
         ("fork", "tempfile.mkdtemp()", "load_history(directory)", "violation"),
         *((method, "'run'", "recorder.history()", "violation") for method in ("spawn", "forkserver")),
-        ("spawn", "None", "saved(*glob.glob('saved-*'))", "violation"),
+        ("spawn", "None", "saved(*glob.glob('saved-*'))", LOST),
+        ("spawn", "None", "load_history(*glob.glob('saved-*'))", "ok"),
+        ("spawn", "'run' if __name__ == '__main__' else None", "recorder.history()", LOST),
     ],
 )
 def test_the_stale_reads_of_workers_are_kept_or_the_check_fails(method, directory, check, expected, tmp_path):

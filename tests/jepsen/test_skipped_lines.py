@@ -44,6 +44,7 @@ DOUBTFUL = {
     "typo in the last line": (BEGINNING + VIOLATION.replace('"read"', "'read'"), "line 4 is not JSON .*column 30"),
     "another key": (BEGINNING + STALE % '"key":"y","value":1', 'line 4: .* of key "y" but has invoked "read" at line 3'),
     "another function": (BEGINNING + '{"type":"fail","process":1,"f":"write"}', 'line 4: .*"write" but has invoked "read"'),
+    "receive": (BEGINNING + VIOLATION.replace("ok", "receive"), "line 4: a response has the type ok"),
     "val": (BEGINNING.replace("value", "val") + STALE % '"val":2', "line 1: .*'val' but no 'value'"),
     "result": (BEGINNING + STALE % '"result":2', "line 4: .*'result' but no 'value'"),
     "Key": (BEGINNING + STALE % '"Key":"y","value":1', "line 4: rename the field 'Key' to 'key'"),
