@@ -48,7 +48,7 @@ class UnreadCalls:
     @staticmethod
     def exist_beside(directory: Path) -> bool:
         """Whether such calls exist for a recorder of this process that writes to the directory."""
-        return any(each.exist() for each in list(_OF_RECORDERS) if each._directory == directory)  # noqa: SLF001  (as above)
+        return any(each.exist() for each in list(_OF_RECORDERS) if each._directory == directory)  # noqa: SLF001  (the same class)
 
 
 _OF_RECORDERS: WeakSet[UnreadCalls] = WeakSet()

@@ -38,6 +38,7 @@ def test_responses_without_a_decision_about_access_are_void(monkeypatch):
 def test_a_search_of_a_training_that_reaches_its_limit_is_unknown(monkeypatch):
     monkeypatch.setattr("raftkv_chaos.sim.training.MAX_STEPS", 1)
     monkeypatch.setattr("raftkv_jepsen.linearizability.search.STEPS_BETWEEN_CLOCK_READS", 1)
+    monkeypatch.setattr("raftkv_jepsen.linearizability.budget.MIN_STEPS", 1)
     result = run_seed(8, kinds=(), nodes=1, duration_s=5.0, workload=SWARM)
     assert (result.verdict, result.text) == (UNKNOWN, "tcpstore")
 
