@@ -3,6 +3,7 @@
 Exit codes: 0 the check passed; 1 it found a violation; 2 no result, or invalid input.
 """
 
+import gc
 import os
 import sys
 from collections.abc import Callable
@@ -31,6 +32,8 @@ NO_RESULT = 2
 MIN_PARALLEL_OPERATIONS = 20_000
 """The number of operations from which starting processes is worthwhile."""
 MAX_SHOWN = 10
+COLLECTION_THRESHOLD = 10_000
+"""New objects between two garbage collections. Python's default of 2,000 rescans a long history several times."""
 
 CHECK_EXAMPLES = """
 \b
@@ -199,6 +202,8 @@ def _exit_code(act: Callable[[], object]) -> int:
 def main() -> None:
     """Runs the command line of this process and exits."""
     exit_on_signals_as_process_1()
+    gc.freeze()  # the imported modules stay until the exit, so no collection needs to scan them
+    gc.set_threshold(COLLECTION_THRESHOLD)
     sys.exit(run(sys.argv[1:]))
 
 

@@ -80,7 +80,7 @@ def _is_too_deep(value: Any) -> bool:
 
 def event_from_json(fields: Any, number: int, unit: str = "line") -> Event:
     """Raises HistoryError, which names the unit and its number."""
-    if not isinstance(fields, dict) or not fields.keys() >= {"type", "process", "f"}:
+    if not isinstance(fields, dict) or not ("type" in fields and "process" in fields and "f" in fields):
         raise HistoryError(f"{unit} {number} is not an event with type, process and f")
     if str(fields["type"]) not in EVENT_TYPES:
         raise HistoryError(f"{unit} {number} is not an event: its type must be one of {', '.join(sorted(EVENT_TYPES))}")
