@@ -39,6 +39,7 @@ if TYPE_CHECKING:
         BlockingSeat,
         BlockingStream,
     )
+    from raftkv.client.blocking_semaphore import BlockingHeldSlots, BlockingSemaphore
     from raftkv.client.blocking_watch import BlockingLease, BlockingTreeCache, BlockingWatch
     from raftkv.client.client import Client
     from raftkv.client.elector import BlockingElector, Elector, ElectorStatus
@@ -94,8 +95,10 @@ if TYPE_CHECKING:
     from raftkv.recipes.lease_term import LeaseState
     from raftkv.recipes.lock import Lock, ReadWriteLock
     from raftkv.recipes.party import Member, Party, Seat
-    from raftkv.recipes.queue import Item, Job, Queue
-    from raftkv.recipes.semaphore import Semaphore
+    from raftkv.recipes.queue import Item, Queue
+    from raftkv.recipes.queue_job import Job
+    from raftkv.recipes.queue_keys import Failure
+    from raftkv.recipes.semaphore import HeldSlots, Semaphore
     from raftkv.recipes.signal import Signal
     from raftkv.recipes.states import Diff
     from raftkv.recipes.tree_cache import Snapshot, TreeCache
@@ -119,6 +122,7 @@ else:
             "BlockingSeat",
             "BlockingStream",
         ),
+        "raftkv.client.blocking_semaphore": ("BlockingHeldSlots", "BlockingSemaphore"),
         "raftkv.client.blocking_watch": ("BlockingLease", "BlockingTreeCache", "BlockingWatch"),
         "raftkv.client.client": ("Client",),
         "raftkv.client.elector": ("BlockingElector", "Elector", "ElectorStatus"),
@@ -174,8 +178,10 @@ else:
         "raftkv.recipes.lease_term": ("LeaseState",),
         "raftkv.recipes.lock": ("Lock", "ReadWriteLock"),
         "raftkv.recipes.party": ("Member", "Party", "Seat"),
-        "raftkv.recipes.queue": ("Item", "Job", "Queue"),
-        "raftkv.recipes.semaphore": ("Semaphore",),
+        "raftkv.recipes.queue": ("Item", "Queue"),
+        "raftkv.recipes.queue_job": ("Job",),
+        "raftkv.recipes.queue_keys": ("Failure",),
+        "raftkv.recipes.semaphore": ("HeldSlots", "Semaphore"),
         "raftkv.recipes.signal": ("Signal",),
         "raftkv.recipes.states": ("Diff",),
         "raftkv.recipes.tree_cache": ("Snapshot", "TreeCache"),
@@ -211,6 +217,7 @@ __all__ = [
     "BlockingElector",
     "BlockingHandover",
     "BlockingHeld",
+    "BlockingHeldSlots",
     "BlockingJob",
     "BlockingJobConfig",
     "BlockingLeadership",
@@ -226,6 +233,7 @@ __all__ = [
     "BlockingRegistration",
     "BlockingRendezvous",
     "BlockingSeat",
+    "BlockingSemaphore",
     "BlockingSignal",
     "BlockingSteps",
     "BlockingStream",
@@ -247,12 +255,14 @@ __all__ = [
     "Elector",
     "ElectorStatus",
     "Event",
+    "Failure",
     "Get",
     "GrpcioOptions",
     "Handover",
     "HealthCheck",
     "Held",
     "HeldLease",
+    "HeldSlots",
     "Item",
     "Job",
     "JobConfig",

@@ -26,7 +26,8 @@ from raftkv.recipes.held import Held
 from raftkv.recipes.lock import ReadWriteLock
 from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.party import Member, Party, Seat
-from raftkv.recipes.queue import Job, Queue
+from raftkv.recipes.queue import Queue
+from raftkv.recipes.queue_job import Job
 from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS
 from raftkv.recipes.signal import is_method_call
 from raftkv.recipes.states import Diff
@@ -114,7 +115,7 @@ class BlockingStream[Element](BlockingRecipe[AsyncGenerator[Element]]):
 
 
 class BlockingLock(BlockingAcquirable[Held, BlockingHeld]):
-    """A lock or a semaphore, as `BlockingClient.lock` and `BlockingClient.semaphore` return it."""
+    """A lock, as `BlockingClient.lock` returns it."""
 
     def __init__(self, inner: Acquirable[Held]) -> None:
         super().__init__(inner, BlockingHeld)
@@ -139,6 +140,8 @@ class BlockingJob(BlockingHeld):
     def __init__(self, held: Job) -> None:
         super().__init__(held)
         self.value = held.value
+        self.id = held.id
+        """The id with which the item was put."""
         self.attempt = held.attempt
         """1 for the first worker that gets the item, 2 for the next."""
 
@@ -221,6 +224,7 @@ class BlockingQueue(BlockingRecipe[Queue]):
     """A queue of work, shared by all clients. Use `put`, and either `get` or `take`."""
 
     put = blocking(Queue.put)
+    put_all = blocking(Queue.put_all)
     qsize = blocking(Queue.qsize)
     size = blocking(Queue.size)
     cancel = direct(Queue.cancel)
@@ -265,7 +269,9 @@ class BlockingQueue(BlockingRecipe[Queue]):
             try:
                 yield job
             except BaseException as error:
-                job._end_block(block, type(error), claim.failed if isinstance(error, Exception) else claim.release)
+                job._end_block(
+                    block, type(error), partial(claim.failed, error) if isinstance(error, Exception) else claim.release
+                )
                 raise
             had_ended = claim.ended.is_set()  # `_end_block` reports an earlier loss
             job._end_block(block, None, finish)
@@ -274,6 +280,8 @@ class BlockingQueue(BlockingRecipe[Queue]):
             raise
 
     dead_letters = blocking(Queue.dead_letters)
+    failure = blocking(Queue.failure)
+    remove = blocking(Queue.remove)
     requeue = blocking(Queue.requeue)
 
 

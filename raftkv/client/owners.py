@@ -55,6 +55,9 @@ class ReportedOwners(Owners):
             self._term, self._supported, self._unreported = term, True, dict.fromkeys(self._keys)
             self._report_soon()
 
+    def process(self) -> str:
+        return _text(f"{socket.gethostname()} {_program()}, pid {os.getpid()}")
+
     def add(self, key: bytes, *, holds: bool) -> None:
         if key in self._keys and self._keys[key][0] == holds:
             return

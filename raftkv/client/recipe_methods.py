@@ -133,13 +133,33 @@ class RecipeMethods(ClientPart):
         name: str | bytes,
         limit: int,
         *,
+        count: int = 1,
+        label: str = "",
         ttl: float = DEFAULT_TTL_S,
         timeout: float | None = None,
         blocking: bool = True,
+        delay: float = 0.0,
+        disconnect_grace: float | None = None,
         stop_timeout: float | None = None,
     ) -> "Semaphore":
-        """As `lock`, for at most `limit` holders at a time. All clients must use the same limit."""
-        return Semaphore(self._sessions, name, limit, ttl=ttl, timeout=timeout, blocking=blocking, stop_timeout=stop_timeout)
+        """As `lock`, with `limit` numbered slots. `slots` of a hold has its numbers.
+
+        All clients must pass the same limit, unless `set_limit` has stored one. Each hold takes `count` slots, all or none.
+        `label` is a text that `raftkv describe` shows beside the holder.
+        """
+        return Semaphore(
+            self._sessions,
+            name,
+            limit,
+            count=count,
+            label=label,
+            ttl=ttl,
+            timeout=timeout,
+            blocking=blocking,
+            delay=delay,
+            disconnect_grace=disconnect_grace,
+            stop_timeout=stop_timeout,
+        )
 
     def barrier(self, name: str | bytes) -> "Barrier":
         """A barrier that one client raises (`hold`), others wait at (`wait`), and any client removes (`release`)."""
@@ -161,6 +181,7 @@ class RecipeMethods(ClientPart):
         ttl: float = DEFAULT_TTL_S,
         max_attempts: int | None = MAX_ATTEMPTS,
         retry_delay: float = RETRY_DELAY_S,
+        time_limit: float | None = None,
     ) -> "Queue":
         """A queue of work, first in, first out, or by priority.
 
@@ -169,8 +190,9 @@ class RecipeMethods(ClientPart):
             ttl: Seconds after which another client gets the work of one that died or was disconnected.
             max_attempts: Number of failed attempts after which an item becomes a dead letter; None: no limit.
             retry_delay: Seconds before an item is available again after a failed attempt. Doubles with each further failure.
+            time_limit: Seconds after which a claim ends as a failed attempt, even if its worker lives; None: no limit.
         """
-        return Queue(self._sessions, name, ttl=ttl, max_attempts=max_attempts, retry_delay=retry_delay)
+        return Queue(self._sessions, name, ttl=ttl, max_attempts=max_attempts, retry_delay=retry_delay, time_limit=time_limit)
 
     def counter(self, name: str | bytes) -> "Counter":
         """A number that many clients can change at the same time."""

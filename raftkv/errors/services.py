@@ -2,6 +2,7 @@
 its class.
 """
 
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import ClassVar, Self
@@ -416,6 +417,48 @@ class NameConflictError(RecipeError):
             f"{name} is in use as {other_kind}, which {kind} does not exclude: use one kind for this name in all programs"
         )
         self.name = name
+
+
+class CompareFailedError(RecipeError):
+    """A comparison that the program has passed to a queue's `put` or a job's `done` is false, so nothing was written."""
+
+    def __init__(self, name: str, effect: str) -> None:
+        super().__init__(f"{name}: a comparison is false, so {effect}")
+        self.name = name
+
+
+class DuplicateItemError(RecipeError):
+    """The queue has an item or a dead letter with each of the `ids`, so nothing was written."""
+
+    def __init__(self, name: str, ids: list[str]) -> None:
+        super().__init__(
+            f"{name} already has an item or dead letter with the id {', '.join(map(repr, ids))}; nothing was added"
+        )
+        self.name = name
+        self.ids = ids
+
+
+class LimitConflictError(RecipeError):
+    """A semaphore has no stored limit, and a holder or waiting client has passed another one than this client."""
+
+    def __init__(self, name: str, limit: int, other_limit: int) -> None:
+        super().__init__(
+            f"{name} is in use with the limit {other_limit}, but this client has passed {limit}. "
+            f"To change the limit for all clients, run `raftkv lock {shlex.quote(name)} --set-limit {limit}`"
+        )
+        self.name = name
+        self.limit = limit
+        self.other_limit = other_limit
+
+
+class LimitTooLowError(RecipeError):
+    """A client requests more slots than the semaphore has, or the limit was lowered while it waited."""
+
+    def __init__(self, name: str, count: int, limit: int) -> None:
+        super().__init__(f"{name} has the limit {limit}, so it cannot give {count} slots at once")
+        self.name = name
+        self.count = count
+        self.limit = limit
 
 
 class NotAcquiredError(RecipeError):

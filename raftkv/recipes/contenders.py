@@ -27,6 +27,10 @@ class Contender(NamedTuple):
 class Owners:
     """Tracks which process owns which key. This base class knows none; `raftkv.client.owners` uses the cluster."""
 
+    def process(self) -> str | None:
+        """This process, for people."""
+        return None
+
     def add(self, key: bytes, *, holds: bool) -> None:
         """Called when this process begins to wait with a key, or to hold it."""
 

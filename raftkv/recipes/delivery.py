@@ -7,31 +7,27 @@ Each write has a guard that makes it safe to repeat, and runs in a task that out
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from math import isinf
-from typing import Any, NamedTuple
+from typing import Any
 
 from raftkv.errors import DeadlineExceededError, LeaseNotFoundError
 from raftkv.pb import kv, rpc
-from raftkv.recipes.requests import changed_at, created_at, delete, found, get, has_value, one, put, txn
+from raftkv.recipes.queue_keys import QueueKeys, id_of, name_of
+from raftkv.recipes.requests import changed_at, created_at, delete, found, get, has_value, nested, one, put, txn
 from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS, Session
 from raftkv.recipes.sessions import Sessions
-
-
-class ItemKeys(NamedTuple):
-    """The keys that accompany an item."""
-
-    claim: bytes
-    undelivered: bytes
 
 
 class Delivery:
     """One attempt to deliver an item."""
 
-    def __init__(self, sessions: Sessions, session: Session, item: kv.KeyValue, keys: ItemKeys, attempts: int) -> None:
+    def __init__(self, sessions: Sessions, session: Session, item: kv.KeyValue, keys: QueueKeys, attempts: int) -> None:
         """`attempts`: how often the item has reached a worker before."""
-        self.item, self.keys, self.attempts = item, keys, attempts
+        self.item, self.attempts = item, attempts
+        self._keys, self._name = keys, name_of(item.key)
+        self.claim_key = keys.claims + self._name
         self.revision = 0
         """The revision of the claim; 0: there is none."""
         self._sessions, self._session = sessions, session
@@ -45,9 +41,9 @@ class Delivery:
         self._step: Callable[[], Coroutine[Any, Any, None]]
         self._writing: asyncio.Task[None]
 
-    async def claim(self) -> bool:
-        """Claims the item, which counts as an attempt. False: another worker was faster."""
-        await self._run(self._claim)
+    async def claim(self, also: Sequence[rpc.RequestOp]) -> bool:
+        """Claims the item, which counts as an attempt, and executes `also` with that. False: another worker was faster."""
+        await self._run(lambda: self._claim(also))
         return bool(self.revision)
 
     async def remove(self) -> bool:
@@ -75,25 +71,25 @@ class Delivery:
                 return await self._sessions.store.txn(request)
             await asyncio.sleep(RETRY_INTERVAL_S)
 
-    async def _claim(self) -> None:
-        free = [created_at(self.keys.claim, 0), changed_at(self.item.key, self.item.mod_revision)]
-        await self._claim_with(free, self._write_again())
+    async def _claim(self, also: Sequence[rpc.RequestOp]) -> None:
+        free = [created_at(self.claim_key, 0), changed_at(self.item.key, self.item.mod_revision)]
+        await self._claim_with(free, [self._write_again(), *also])
 
     def _write_again(self) -> rpc.RequestOp:
         return rpc.RequestOp(request_put=rpc.PutRequest(key=self.item.key, ignore_value=True))
 
-    async def _claim_with(self, free: list[rpc.Compare], write_item: rpc.RequestOp) -> None:
-        key = self.keys.claim
-        response = await self._write(txn(free, [put(key, self._own, self._session.lease), write_item], [get(one(key))]))
+    async def _claim_with(self, free: list[rpc.Compare], writes: list[rpc.RequestOp]) -> None:
+        key = self.claim_key
+        response = await self._write(txn(free, [put(key, self._own, self._session.lease), *writes], [get(one(key))]))
         if response.succeeded:
             self.revision = response.header.revision
         elif (claim := found(response, 0)) is not None and claim.value == self._own:  # only the response was lost
             self.revision = claim.create_revision
 
     async def _remove(self) -> None:
-        key, claim = self.item.key, self.keys.claim
+        key, claim = self.item.key, self.claim_key
         claimed = [created_at(claim, self.revision), changed_at(key, self.revision)]
-        response = await self._write(txn(claimed, map(delete, (key, *self.keys)), [get(one(key)), get(one(claim))]))
+        response = await self._write(txn(claimed, self._keys.removal(self._name), [get(one(key)), get(one(claim))]))
         self._removed = response.succeeded or (self._sent > 1 and found(response, 0) is None and found(response, 1) is None)
 
     async def _take_back(self) -> None:
@@ -109,11 +105,14 @@ class Delivery:
 
     async def _restore(self) -> None:
         """Puts the item back under a claim, so that a repeated write cannot follow its removal by another worker."""
-        absent, restore = [created_at(self.item.key, 0)], put(self.item.key, self.item.value)
+        absent, restore = [created_at(self.item.key, 0)], [put(self.item.key, self.item.value)]
+        if (item_id := id_of(self._name)) is not None:
+            index = self._keys.index(item_id)
+            restore.append(nested(txn([created_at(index, 0)], [put(index, self._name)])))
         try:
             await self._claim_with(absent, restore)
         except LeaseNotFoundError:
-            self.revision = (await self._write(txn(absent, [restore]))).header.revision
+            self.revision = (await self._write(txn(absent, restore))).header.revision
         self._removed, self._version = False, 1
 
     async def _unclaim(self) -> None:
@@ -122,7 +121,7 @@ class Delivery:
         if version == 1 and self.attempts:  # workers read no correction for the first version
             version, correction = 2, [self._write_again()]
         if undelivered := version - 1 - self.attempts:
-            correction.append(put(self.keys.undelivered, b"%d" % undelivered))
-        unclaim = rpc.RequestOp(request_txn=txn([has_value(self.keys.claim, self._own)], [delete(self.keys.claim)]))
+            correction.append(put(self._keys.undelivered + self._name, b"%d" % undelivered))
+        unclaim = nested(txn([has_value(self.claim_key, self._own)], [delete(self.claim_key)]))
         request = txn([changed_at(self.item.key, self.revision)], [*correction, unclaim], [unclaim])
-        await self._session.give_up_key(self.keys.claim, lambda: self._write(request))
+        await self._session.give_up_key(self.claim_key, lambda: self._write(request))

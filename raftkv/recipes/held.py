@@ -114,6 +114,7 @@ class Held:
 
     _LOG, _LEVEL, _BEGUN, _ENDED = ClientLogger("lock"), logging.DEBUG, "acquired", "released"
     _EXCLUSIVE = True
+    _REPORTED_AS_HOLDER = True
 
     def __init__(self, name: str, session: Session, place: Position) -> None:
         session.check(name)  # the response may be late, and a block that begins after the loss would never be cancelled
@@ -136,7 +137,7 @@ class Held:
         self._key_lost = False
         self._resigned = False
         """Whether a release was the first reason for its end."""
-        self._over: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._over: asyncio.Future[None]
         """Done when it is released or lost."""
         self._request_pending = False
         """Whether an operator still waits for a hand-over."""
@@ -150,11 +151,8 @@ class Held:
         self._has_logged_wait = False
         session.holds[self] = None
         self._watching: asyncio.TimerHandle | asyncio.Task[None]
-        self._watching = asyncio.get_running_loop().call_later(WATCH_AFTER_S, self._start_watching)
         self._LOG.log(self._LEVEL, "%s: %s, token %d", name, self._BEGUN, self.token)
-        session.owners.add(self.key, holds=True)
-        session.on_risk[self._log_risk] = None
-        session.lost.add_callback(self._session_lost)
+        self._begin_watching()
 
     async def __aenter__(self) -> Self:
         self.check()
@@ -599,6 +597,14 @@ class Held:
             self._LOG.warning("%s: at risk: lost in %.1f s unless its lease is renewed", self.name, self.remaining)
         else:
             self._LOG.info("%s: no longer at risk", self.name)
+
+    def _begin_watching(self) -> None:
+        loop = asyncio.get_running_loop()
+        self._over = loop.create_future()
+        self._watching = loop.call_later(WATCH_AFTER_S, self._start_watching)
+        self._session.owners.add(self.key, holds=self._REPORTED_AS_HOLDER)
+        self._session.on_risk[self._log_risk] = None
+        self._session.lost.add_callback(self._session_lost)
 
     def _end_watching(self) -> None:
         if not self._over.done():

@@ -1,13 +1,7 @@
-"""A queue of work that all clients share.
+"""A queue of work that all clients share. `queue_keys` has its keys.
 
-    name/items/<priority><revision>-<unique>   the items, in order: by priority, the smallest first, then by age
-    name/claims/<as above>                     the claims of workers, with their lease: if it ends, the item is available again
-    name/dead/<as above>                       items that have failed too often; no worker gets them
-    name/undelivered/<as above>                the number of claims that reached no worker, which are no attempts (`delivery`)
-    name/line/...                              workers that wait; only the first watches, so a new item wakes one worker
-
-The age of an item is the cluster's revision at the start of `put`. An item that was put before another `put` started comes
-out before it. Items that are put at the same time may come out in any order.
+    put --producer--> item --backlog chooses, delivery claims--> Job --done--> removed
+                       ^-----------------failed, released, lost--'  '--failed in the last attempt--> dead letter
 
 Each claim writes the item again, unchanged, so the version of its key counts all attempts, including those of workers that died.
 After a failed attempt the claim stays, with a lease that is not renewed, and the item waits until it expires. So no clocks are
@@ -15,35 +9,39 @@ compared, and clients of earlier versions, which know only items and claims, wai
 """
 
 import asyncio
-import re
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
+from datetime import UTC, datetime
+from functools import partial
 from math import ceil, inf
 from typing import NamedTuple
 
-from raftkv.errors import ArgumentError, ClientClosedError, LeaseNotFoundError, LostError
+from raftkv.clock import unix_time
+from raftkv.errors import ArgumentError, ClientClosedError, LostError, QuotaExceededError, TooManyOperationsError
 from raftkv.pb import kv, rpc
 from raftkv.recipes import arguments
-from raftkv.recipes.acquisition import take_turn
+from raftkv.recipes.acquisition import delete_after, take_turn
 from raftkv.recipes.arguments import DEFAULT_TTL_S, MAX_ATTEMPTS, RETRY_DELAY_S
-from raftkv.recipes.cancellation import Cancellable, warn_if_cancelled
-from raftkv.recipes.delivery import Delivery, ItemKeys
+from raftkv.recipes.backlog import Backlog
+from raftkv.recipes.cancellation import Cancellable
+from raftkv.recipes.delivery import Delivery
 from raftkv.recipes.held import Held, describe
-from raftkv.recipes.protocol import RESOLVES_DOUBT, UnaryKV
-from raftkv.recipes.requests import changed_at, created_at, delete, get, one, prefix_end, put, txn, under
+from raftkv.recipes.producer import Addition, Producer
+from raftkv.recipes.protocol import UnaryKV
+from raftkv.recipes.queue_job import Job
+from raftkv.recipes.queue_keys import HALF_OF_PRIORITIES, ITEM, Failure, QueueKeys, id_of, name_of
+from raftkv.recipes.requests import changed_at, created_at, delete, one, prefix_end, put, txn, under
 from raftkv.recipes.session import CLOSED, RETRY_INTERVAL_S, UNREACHABLE_ERRORS, LeaseOptions, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.waiters import Position, Waiters, changed, leave, within
 
-ITEM = re.compile(rb"[0-9a-f]{24}-[^/]+")
-"""The part of an item's key after `name/items/`. Other keys there are ignored."""
-HALF_OF_PRIORITIES = 1 << 31
-LOOK_AHEAD = 16
-"""The number of items to read in addition to the claimed ones. If another worker claims one first, there are others to choose
-from.
-"""
 LETTERS_AT_ONCE = 16
 """Dead letters in one response, which must stay below its limit with the largest values."""
+REMEMBERED_QUEUES = 64
+"""A client keeps the `Backlog` of this many."""
+MAX_ID_BYTES = 256
+MAX_ERROR_CHARACTERS = 1000
+UNREPORTED = "the last attempt has ended without a report: its worker died, or lost or released its claim"
 
 MAX_RETRY_DELAY_S = 300.0
 """The maximum pause."""
@@ -56,6 +54,11 @@ class Item(NamedTuple):
     value: bytes
     revision: int
     """The revision that put it."""
+
+    @property
+    def id(self) -> str | None:
+        """The id with which it was put."""
+        return id_of(name_of(self.key))
 
 
 class Retries(NamedTuple):
@@ -75,76 +78,10 @@ class Retries(NamedTuple):
         return self.attempts is not None and attempt >= self.attempts
 
 
-class Job(Held):
-    """A claimed item. The claim ends with `done`, `failed` or `release`."""
+class _FirstInLine(Held):
+    """The place of the waiting worker that watches the items."""
 
-    def __init__(
-        self, queue: Queue, session: Session, place: Position, item: Item, attempt: int, *, delivery: Delivery | None = None
-    ) -> None:
-        super().__init__(queue.name, session, place)
-        self.value = item.value
-        self.attempt = attempt
-        """1 for the first worker that gets the item, 2 for the next."""
-        self._queue = queue
-        self._delivery = delivery
-        self._item = item
-
-    async def done(self) -> None:
-        """Removes the item, because the work is done.
-
-        Raises:
-            LostError: The claim was lost, so another worker may do the work again.
-            ConnectError, DeadlineExceededError: The cluster did not respond. The item returns to the queue if it still exists.
-        """
-        self.check()
-        self._end_watching()
-        item = self._item
-        keys = [self.key] if self._delivery is None else [*self._delivery.keys]
-        request = txn([self.guard(), changed_at(item.key, item.revision)], map(delete, (item.key, *keys)))
-        removed = False
-        try:
-            removed = (await self._session.calls.txn(request)).succeeded
-        finally:
-            self._mark_released()
-            if not removed:
-                self._session.start(self._session.give_up_key(self.key, self._delete_key))
-        if not removed:
-            raise LostError(self.name, "its claim has ended, or the item was changed")
-
-    async def failed(self) -> None:
-        """Reports that the work has failed. The item is available again after a pause; after the last attempt it becomes a dead letter."""
-        await self._end_hold(self._fail)
-
-    async def _fail(self) -> None:
-        queue, calls = self._queue, self._session.store
-        if queue.retries.is_last(self.attempt):
-            if not (await calls.txn(queue.make_dead_letter(self._item, [self.guard()], [delete(self.key)]))).succeeded:
-                await self._delete_key()  # the item was changed in the meantime, so it counts as another one
-            return
-        pause = (await retry_until_known(lambda: queue.calls.grant(queue.retries.pause_after(self.attempt)))).ID
-        try:
-            await calls.txn(txn([self.guard()], [put(self.key, b"%x" % pause, pause)]))
-        except LeaseNotFoundError:  # a call was late, and the pause has passed
-            await self._delete_key()
-
-    async def _remove(self) -> bool:
-        """As `done`, before a worker has got the item. Unless this returns True, the item stays in the queue."""
-        assert self._delivery is not None
-        self._mark_released()
-        try:
-            removed = await self._delivery.remove()
-        except BaseException as error:
-            await self._take_back(error)
-            raise
-        if not removed:
-            await self._take_back()
-        return removed
-
-    async def _take_back(self, failure: BaseException | None = None) -> None:
-        """Called if no worker gets this job."""
-        assert self._delivery is not None
-        self._mark_released()
-        await self._delivery.take_back(failure)
+    _REPORTED_AS_HOLDER = False
 
 
 class Queue(Cancellable):
@@ -156,6 +93,7 @@ class Queue(Cancellable):
         max_attempts: Number of failed attempts after which an item becomes a dead letter; None: no limit.
         retry_delay: Seconds before an item is available again after a failed attempt (at least 2, the shortest lease). Doubles
             with each further failure, up to 5 minutes.
+        time_limit: Seconds after which a claim ends as a failed attempt, even if its worker lives; None: no limit.
     """
 
     def __init__(
@@ -166,6 +104,7 @@ class Queue(Cancellable):
         ttl: float = DEFAULT_TTL_S,
         max_attempts: int | None = MAX_ATTEMPTS,
         retry_delay: float = RETRY_DELAY_S,
+        time_limit: float | None = None,
     ) -> None:
         super().__init__()
         self.name = arguments.text(name)
@@ -177,52 +116,67 @@ class Queue(Cancellable):
         self._sessions = sessions
         self._store = sessions.store
         self._ttl = arguments.ttl("ttl", ttl)
-        prefix = self.name.encode()
-        self._items = prefix + b"/items/"
-        self._claims = prefix + b"/claims/"
-        self._dead = prefix + b"/dead/"
-        self._undelivered = prefix + b"/undelivered/"
-        self._line = prefix + b"/line/"
+        self._time_limit_s = None if time_limit is None else arguments.ttl("time_limit", time_limit)
+        self._keys = QueueKeys(self.name.encode())
 
     def __repr__(self) -> str:
         return describe(self, self.name, f"ttl={self._ttl:g}s")
 
-    async def put(self, value: bytes | str, *, priority: int = 0) -> Item:
-        """Adds an item. Smaller priorities come out first; they may be negative."""
+    async def put(
+        self,
+        value: bytes | str,
+        *,
+        priority: int = 0,
+        id: str | None = None,  # noqa: A002   # the name that other queues use
+        compare: Iterable[rpc.Compare] = (),
+        success: Iterable[rpc.RequestOp] = (),
+    ) -> Item:
+        """Adds an item. Those of one client and priority come out in the order of its calls.
+
+        Args:
+            value: What the worker gets.
+            priority: Smaller ones come out first; it may be negative.
+            id: Adds nothing while an item or dead letter with this id exists.
+            compare: Comparisons as for `txn`, such as `leadership.guard()`. Adds nothing unless all are true.
+            success: Operations as for `txn`. They are committed with the item, or not at all.
+
+        Raises:
+            DuplicateItemError: The id is in use.
+            CompareFailedError: A comparison is false.
+        """
+        ids = None if id is None else [id]
+        return (await self.put_all([value], priority=priority, ids=ids, compare=compare, success=success))[0]
+
+    async def put_all(
+        self,
+        values: Iterable[bytes | str],
+        *,
+        priority: int = 0,
+        ids: Iterable[str] | None = None,
+        compare: Iterable[rpc.Compare] = (),
+        success: Iterable[rpc.RequestOp] = (),
+    ) -> list[Item]:
+        """As `put`, for several items in one transaction: it adds all or none. `ids` has one id for each value."""
         priority = arguments.whole("priority", priority, least=-arguments.MAX_INT64)
         if not -HALF_OF_PRIORITIES <= priority < HALF_OF_PRIORITIES:
             raise ArgumentError(f"a priority must fit into 32 bits, and {priority} does not")
-        data = arguments.data(value)
-        session = await self._sessions.get(LeaseOptions(self._ttl))
-        revision = (await self.calls.range(one(self._items))).header.revision
-        key = session.key(self._items + b"%08x%016x-" % (priority + HALF_OF_PRIORITIES, revision))
-        return await self._add(key, data)
-
-    async def _add(self, key: bytes, value: bytes) -> Item:
-        request = txn([created_at(key, 0)], [put(key, value)])
-
-        async def write() -> rpc.TxnResponse:
-            before = RESOLVES_DOUBT.set(True)  # a worker may remove the item before a new call compares its key
-            try:
-                return await self.calls.txn(request)
-            finally:
-                with suppress(ValueError):  # the garbage collector closes a coroutine in another context
-                    RESOLVES_DOUBT.reset(before)
-
-        with warn_if_cancelled(f"{self.name}: put()"):
-            response = await retry_until_known(write, within=self._sessions.limit)
-        return Item(key, value, response.header.revision)
+        data = [arguments.data(each) for each in _several("values", values)]
+        addition = Addition(data, _checked_ids(ids, len(data)), priority, [*compare], [*success], LeaseOptions(self._ttl))
+        producer = self._sessions.producers().get(self.name) or Producer(self._sessions, self.name)
+        try:
+            keys, revision = await producer.add(addition)
+        except TooManyOperationsError as error:
+            error.add_note("Each item is one operation, and each id another. Put fewer at once, or raise --max-txn-ops.")
+            raise
+        return [Item(key, value, revision) for key, value in zip(keys, data, strict=True)]
 
     async def qsize(self) -> int:
         """The number of items, including claimed ones and those that wait for another attempt."""
-        return len(self._only_items((await self.calls.range(under(self._items, keys_only=True))).kvs, self._items))
+        return len(_only_items((await self.calls.range(under(self._keys.items, keys_only=True))).kvs, self._keys.items))
 
     async def size(self) -> int:
         """The same as `qsize`."""
         return await self.qsize()
-
-    def _only_items(self, key_values: Sequence[kv.KeyValue], prefix: bytes) -> list[kv.KeyValue]:
-        return [each for each in key_values if ITEM.fullmatch(each.key, len(prefix))]
 
     async def get(self, timeout: float | None = None) -> bytes:
         """Removes and returns the first item. Waits if the queue is empty.
@@ -242,7 +196,7 @@ class Queue(Cancellable):
         seconds, clock = arguments.optional_seconds("timeout", timeout), asyncio.get_running_loop().time
         deadline = clock() + (inf if seconds is None else seconds)
         while True:
-            job = await self.claim(seconds)
+            job = await self._claim(seconds)
             if await job._remove():  # of this module
                 return job
             seconds = max(0.0, deadline - clock())
@@ -263,7 +217,7 @@ class Queue(Cancellable):
             try:
                 job._leave(block, error)
             finally:
-                await (job.failed() if isinstance(error, Exception) else job.release())
+                await (job.failed(error) if isinstance(error, Exception) else job.release())
             raise
         try:
             job._leave(block, None)
@@ -274,6 +228,12 @@ class Queue(Cancellable):
 
     async def claim(self, timeout: float | None = None) -> Job:
         """As `take`, without a block: end the claim with `done`, `failed` or `release` of the result."""
+        job = await self._claim(timeout)
+        if self._time_limit_s is not None:
+            job._limit_time(self._time_limit_s)
+        return job
+
+    async def _claim(self, timeout: float | None) -> Job:
         seconds = arguments.optional_seconds("timeout", timeout)
         async with self._unless_cancelled(), within(seconds or None, lambda: f"no item in the queue {self.name}"):
             try:
@@ -298,10 +258,13 @@ class Queue(Cancellable):
             raise
 
     async def _wait_in_line(self, session: Session) -> Job:
-        place = await take_turn(session, self.name, session.key(self._line), Waiters(self._line))
-        waiting = Held(self.name, session, place)
         try:
-            job = await self._wait_and_claim(session, waiting)
+            place = await take_turn(session, self.name, session.key(self._keys.line), Waiters(self._keys.line))
+        except QuotaExceededError:  # a full queue has no room for its line, so each worker watches
+            return await self._wait_and_claim(session, partial(session.check, self.name))
+        waiting = _FirstInLine(self.name, session, place)
+        try:
+            job = await self._wait_and_claim(session, waiting.check)
         except BaseException as error:
             waiting._mark_released()  # `release` leaves the key of a lost session, which may outlast an outage
             await session.undo(session.give_up_key(place.key, lambda: leave(self._store, place)), error)
@@ -314,83 +277,109 @@ class Queue(Cancellable):
             raise
         return job
 
-    async def _wait_and_claim(self, session: Session, waiting: Held) -> Job:
-        """Waits for an item, as the first of the waiting workers."""
+    async def _wait_and_claim(self, session: Session, check: Callable[[], None]) -> Job:
+        """Waits for an item, as the first of the waiting workers. `check` raises LostError if it has lost that place."""
         while True:
-            revision = (await self._store.range(one(self._items))).header.revision
+            revision = (await self._store.range(one(self._keys.items))).header.revision
             job = await self._claim_first(session, self._store)
             if job is not None:
                 return job
-            await session.run(self.name, changed(self._store, self._claims, prefix_end(self._items), revision))
-            waiting.check()
+            await session.run(self.name, changed(self._store, self._keys.claims, prefix_end(self._keys.items), revision))
+            check()
+
+    def _backlog(self) -> Backlog:
+        backlogs = self._sessions.backlogs
+        backlog = backlogs[self.name] = backlogs.pop(self.name) if self.name in backlogs else Backlog(self._keys)
+        if len(backlogs) > REMEMBERED_QUEUES:
+            del backlogs[next(iter(backlogs))]
+        return backlog
 
     async def _claim_first(self, session: Session, calls: UnaryKV) -> Job | None:
         """Claims the first available item; None: there is none."""
-        claims = 0
-        while True:
-            first_items = get(under(self._items, limit=claims + LOOK_AHEAD, keys_only=True))
-            response = await calls.txn(txn([], [get(under(self._claims, keys_only=True)), first_items]))
-            claimed, items = (each.response_range for each in response.responses)
-            taken = {claim.key.removeprefix(self._claims) for claim in claimed.kvs}
-            free = [
-                each for each in self._only_items(items.kvs, self._items) if each.key.removeprefix(self._items) not in taken
-            ]
-            if not free and not items.more:
+        backlog = self._backlog()
+        while not backlog.contended:
+            if (item := await backlog.choose(calls)) is None:
                 return None
-            claims = len(claimed.kvs) if free else max(len(claimed.kvs), 2 * claims + LOOK_AHEAD)
-            job = await self._claim_one_of(session, calls, free)
-            if job is not None:
+            if (job := await self._claim_item(session, calls, item)) is not None:
                 return job
+        return await self._claim_with_ticket(session, calls, backlog)
 
-    async def _claim_one_of(self, session: Session, calls: UnaryKV, items: Sequence[kv.KeyValue]) -> Job | None:
-        """`items` have no values, because all of them together may exceed the limit of a response."""
-        for item in items:
-            keys = self._keys_of(item.key)
-            attempts = await _attempts(calls, item, keys)
-            if self.retries.is_last(attempts):  # the last worker died, and could not report the failure
-                if (dead := await _read_item(calls, item.key, item.mod_revision)) is not None:
-                    await calls.txn(self.make_dead_letter(dead, [created_at(keys.claim, 0)]))
-                continue
-            session.check(self.name)
-            delivery = Delivery(self._sessions, session, item, keys, attempts)
-            try:
-                if not await delivery.claim():
-                    continue
-                if (claimed := await _read_item(calls, item.key, delivery.revision)) is not None:
-                    delivery.item.value = claimed.value
-                    return Job(self, session, Position(keys.claim, delivery.revision), claimed, attempts + 1, delivery=delivery)
-            except BaseException as error:
-                await delivery.take_back(error)
-                raise
-            await delivery.take_back()
+    async def _claim_with_ticket(self, session: Session, calls: UnaryKV, backlog: Backlog) -> Job | None:
+        key = session.key(self._keys.tickets + b"t")  # without the letter, it would look like a lock
+        taking = session.start(retry_until_known(partial(backlog.take_ticket, calls, key, session.lease), within=session.limit))
+        try:
+            ticket = await session.wait(self.name, taking)
+            while (item := await backlog.choose(calls, ticket)) is not None:
+                if (job := await self._claim_item(session, calls, item, [delete(key)])) is not None:
+                    return job
+        except BaseException as error:
+            await session.undo(delete_after(taking, session, key), error)
+            raise
+        await session.finish(session.start(delete_after(taking, session, key)))
         return None
 
-    def _keys_of(self, item: bytes) -> ItemKeys:
-        name = item.removeprefix(self._items)
-        return ItemKeys(self._claims + name, self._undelivered + name)
+    async def _claim_item(
+        self, session: Session, calls: UnaryKV, item: kv.KeyValue, also: Sequence[rpc.RequestOp] = ()
+    ) -> Job | None:
+        """`item` has no value, because those of a whole window may exceed the limit of a response."""
+        name = name_of(item.key)
+        attempts = await _attempts(calls, item, self._keys.undelivered + name)
+        if self.retries.is_last(attempts):
+            if (dead := await _read_item(calls, item.key, item.mod_revision)) is not None:
+                await self._set_aside(calls, dead, created_at(self._keys.claims + name, 0), attempts)
+            return None
+        session.check(self.name)
+        delivery = Delivery(self._sessions, session, item, self._keys, attempts)
+        try:
+            if not await delivery.claim(also):
+                self._backlog().contended = True
+                return None
+            if (claimed := await _read_item(calls, item.key, delivery.revision)) is not None:
+                delivery.item.value = claimed.value
+                return Job(self, session, Position(delivery.claim_key, delivery.revision), claimed, delivery)
+        except BaseException as error:
+            await delivery.take_back(error)
+            raise
+        await delivery.take_back()
+        return None
 
     # --- dead letters
 
-    def make_dead_letter(
-        self, item: Item, compare: Sequence[rpc.Compare], more: Sequence[rpc.RequestOp] = ()
-    ) -> rpc.TxnRequest:
-        """The transaction that makes an item a dead letter, if `compare` is true."""
-        dead = put(self._dead + item.key.removeprefix(self._items), item.value)
-        return txn(
-            [*compare, changed_at(item.key, item.revision)],
-            [dead, delete(item.key), delete(self._keys_of(item.key).undelivered), *more],
-        )
+    async def _set_aside(self, calls: UnaryKV, item: Item, guard: rpc.Compare, attempts: int, error: str | None = None) -> bool:
+        """Makes an item a dead letter, if `guard` is true and the item is unchanged. `error`: what this process has observed."""
+        keys, name, now = self._keys, name_of(item.key), datetime.fromtimestamp(unix_time(), UTC)
+        failure = Failure(UNREPORTED, attempts, now, None)
+        if error is not None:
+            failure = Failure(error[:MAX_ERROR_CHARACTERS], attempts, now, self._sessions.key_owners.process())
+        compare = [guard, changed_at(item.key, item.revision)]
+        move = [put(keys.dead + name, item.value), *map(delete, (item.key, keys.claims + name, keys.undelivered + name))]
+        try:
+            return (await calls.txn(txn(compare, [*move, put(keys.errors + name, failure.encode())]))).succeeded
+        except QuotaExceededError:  # the move alone needs no room
+            return (await calls.txn(txn(compare, move))).succeeded
 
     async def dead_letters(self) -> list[Item]:
         """The items that have failed too often, in the order of the queue."""
         letters: list[Item] = []
-        request = under(self._dead, limit=LETTERS_AT_ONCE)
+        request = under(self._keys.dead, limit=LETTERS_AT_ONCE)
         while True:
             response = await self.calls.range(request)
-            letters += [Item(each.key, each.value, each.mod_revision) for each in self._only_items(response.kvs, self._dead)]
+            letters += [Item(each.key, each.value, each.mod_revision) for each in _only_items(response.kvs, self._keys.dead)]
             if not response.more:
                 return letters
             request.key = response.kvs[-1].key + b"\0"
+
+    async def failure(self, letter: Item) -> Failure | None:
+        """The last error of a dead letter, with its time and worker; None: it has no record, because 0.9 or a full queue made it."""
+        records = (await self.calls.range(one(self._keys.errors + name_of(letter.key)))).kvs
+        return Failure.decode(records[0].value) if records and records[0].mod_revision == letter.revision else None
+
+    async def remove(self, item: Item) -> bool:
+        """Deletes an item or dead letter, and returns whether it existed. A worker that has claimed it loses its claim."""
+        name = name_of(item.key)
+        removals = self._keys.removal(name), self._keys.removal(name, dead=True)
+        response = await self.calls.txn(txn([created_at(self._keys.dead + name, 0)], *removals))
+        return bool(response.responses[0].response_delete_range.deleted)
 
     async def requeue(self, *letters: Item) -> int:
         """Puts dead letters back to their old positions in the queue, with a new count of attempts. Without arguments: all of them.
@@ -399,11 +388,34 @@ class Queue(Cancellable):
         """
         moved = 0
         for letter in letters or await self.dead_letters():
-            key = self._items + letter.key.removeprefix(self._dead)
+            name = name_of(letter.key)
+            key = self._keys.items + name
             there = [changed_at(letter.key, letter.revision), created_at(key, 0)]
-            request = txn(there, [put(key, letter.value), delete(letter.key)])
+            request = txn(there, [put(key, letter.value), delete(letter.key), delete(self._keys.errors + name)])
             moved += (await self.calls.txn(request)).succeeded
         return moved
+
+
+def _several[Element](name: str, elements: Iterable[Element]) -> list[Element]:
+    if isinstance(elements, str | bytes):
+        raise ArgumentError(f"{name} must be a list, not one {type(elements).__name__}")
+    return list(elements)
+
+
+def _checked_ids(ids: Iterable[str] | None, count: int) -> Sequence[str | None]:
+    if ids is None:
+        return [None] * count
+    texts = [arguments.text(each, "an id") for each in _several("ids", ids)]
+    if not count == len(texts) == len(set(texts)):
+        raise ArgumentError(f"{count} values need {count} different ids, not {texts!r:.200}")
+    for each in texts:
+        if not 0 < len(each.encode()) <= MAX_ID_BYTES:
+            raise ArgumentError(f"an id must have 1 to {MAX_ID_BYTES} bytes, not {each!r:.60}")
+    return texts
+
+
+def _only_items(key_values: Sequence[kv.KeyValue], folder: bytes) -> list[kv.KeyValue]:
+    return [each for each in key_values if ITEM.fullmatch(each.key, len(folder))]
 
 
 async def _read_item(calls: UnaryKV, key: bytes, revision: int) -> Item | None:
@@ -412,10 +424,10 @@ async def _read_item(calls: UnaryKV, key: bytes, revision: int) -> Item | None:
     return Item(key, stored[0].value, revision) if stored and stored[0].mod_revision == revision else None
 
 
-async def _attempts(calls: UnaryKV, item: kv.KeyValue, keys: ItemKeys) -> int:
+async def _attempts(calls: UnaryKV, item: kv.KeyValue, undelivered: bytes) -> int:
     """How often an unclaimed item has reached a worker."""
     if item.version == 1:
         return 0
-    counts = (await calls.range(one(keys.undelivered))).kvs
+    counts = (await calls.range(one(undelivered))).kvs
     # A client of an earlier version leaves the count behind when it makes the item a dead letter, which may be requeued.
     return item.version - 1 - sum(int(count.value) for count in counts if count.mod_revision > item.create_revision)

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple, Self
 from urllib.parse import quote, unquote
 
 from raftkv.pb import rpc
-from raftkv.recipes.requests import delete, has_value, txn
+from raftkv.recipes.requests import delete, has_value, nested, txn
 
 HALF_OF_PRIORITIES: Final = 1 << 31
 ITEM: Final = re.compile(rb"(?P<priority>[0-9a-f]{8})[0-9a-f]{16}-[^/]+")
@@ -105,5 +105,5 @@ class QueueKeys:
         operations = [delete(folder + name) for folder in folders]
         if (item_id := id_of(name)) is not None:
             index = self.index(item_id)
-            operations.append(rpc.RequestOp(request_txn=txn([has_value(index, name)], [delete(index)])))
+            operations.append(nested(txn([has_value(index, name)], [delete(index)])))
         return operations

@@ -72,6 +72,11 @@ def txn(
     return rpc.TxnRequest(compare=compare, success=success, failure=failure)
 
 
+def nested(request: rpc.TxnRequest) -> rpc.RequestOp:
+    """Turns a transaction into an operation of another one."""
+    return rpc.RequestOp(request_txn=request)
+
+
 def found(response: rpc.TxnResponse, position: int) -> kv.KeyValue | None:
     """The first key that the read at `position` has returned."""
     kvs = response.responses[position].response_range.kvs

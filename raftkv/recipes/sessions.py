@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from operator import call
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from raftkv.errors import ClientClosedError, HeldAlreadyError, LeaseNotFoundError, RaftKVError
 from raftkv.recipes.contenders import Owners
@@ -19,6 +19,10 @@ from raftkv.recipes.protocol import SessionKV, UnaryKV
 from raftkv.recipes.session import UNDO_TIMEOUT_S, UNREACHABLE_ERRORS, LeaseOptions, Session, open_session
 from raftkv.recipes.shared_reads import SharedReads
 from raftkv.recipes.trouble import SharedBackoff
+
+if TYPE_CHECKING:
+    from raftkv.recipes.backlog import Backlog
+    from raftkv.recipes.producer import Producer
 
 Undo = Callable[[], Coroutine[Any, Any, None]]
 FINISH_TIMEOUT_S = 5.0
@@ -47,6 +51,9 @@ class Sessions:
         """Returns whether the cluster has responded since the last failure."""
         self.cache_backoff = SharedBackoff()
         """For the caches that the cluster refuses."""
+        self.backlogs: dict[str, Backlog] = {}
+        """Of the queues that were used last, by name."""
+        self._producers: dict[str, Producer] = {}
         self._shared_reads = SharedReads(store)
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._undoing: dict[Undo, tuple[str, asyncio.Task[None]]] = {}
@@ -99,6 +106,11 @@ class Sessions:
             except LeaseNotFoundError:
                 session.expired()
 
+    def producers(self) -> "dict[str, Producer]":
+        """Those that are writing, by the name of their queue."""
+        self._reset_if_replaced()
+        return self._producers
+
     def _reset_if_replaced(self) -> None:
         current = self._dependency()
         if current is not self._last_dependency:
@@ -108,6 +120,7 @@ class Sessions:
             self._shared_reads = SharedReads(self.store)
             self._tasks, self._undoing = {}, {}
             self._owners = set()
+            self._producers = {}
 
     async def close(self) -> None:
         """Ends all sessions, which deletes their keys."""

@@ -1,0 +1,208 @@
+"""Writes the items that one client puts into one queue, in the order of the calls.
+
+One write is in flight at a time, because a worker could get a later item before an earlier one has arrived. Plain puts that wait
+meanwhile share the next write.
+
+Each write first reads the cluster's revision, which is the age of its items. So an item that was put before another `put` started
+comes out before it, whichever clients have put them.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Sequence
+from contextlib import nullcontext
+from contextvars import Context, copy_context
+from dataclasses import dataclass, field
+from functools import partial
+
+from raftkv.clock import unix_time
+from raftkv.errors import CompareFailedError, ConnectError, DeadlineExceededError, DuplicateItemError, RequestError
+from raftkv.pb import rpc
+from raftkv.recipes.cancellation import warn_if_cancelled
+from raftkv.recipes.protocol import RESOLVES_DOUBT
+from raftkv.recipes.queue_keys import QueueKeys, item_name
+from raftkv.recipes.requests import changed_at, created_at, found, get, one, put, txn
+from raftkv.recipes.session import UNREACHABLE_ERRORS, LeaseOptions, retry_until_known
+from raftkv.recipes.sessions import Sessions
+
+SHARED_ITEMS = 100
+SHARED_BYTES = 512 * 1024
+"""Both are below a server's default limits for a request."""
+
+Stored = tuple[list[bytes], int]
+"""The keys of the items, and the revision that has put them."""
+
+
+@dataclass(slots=True, eq=False)
+class Addition:
+    """One call of `put` or `put_all`."""
+
+    values: Sequence[bytes]
+    ids: Sequence[str | None]
+    priority: int
+    compare: Sequence[rpc.Compare]
+    success: Sequence[rpc.RequestOp]
+    lease_options: LeaseOptions
+    """Of the session whose lease makes the names unique."""
+    is_sent: bool = False
+    is_alone: bool = False
+    """Whether the cluster has refused a write that it shared."""
+    context: Context = field(default_factory=copy_context)
+    result: asyncio.Future[Stored] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
+
+    @property
+    def may_share(self) -> bool:
+        """Whether it can succeed or fail together with others."""
+        return len(self.values) == 1 and not (self.is_alone or self.ids[0] or self.compare or self.success)
+
+
+class Producer:
+    """Exists while a client has items to write."""
+
+    def __init__(self, sessions: Sessions, name: str) -> None:
+        self._sessions = sessions
+        self._name = name
+        self._keys = QueueKeys(name.encode())
+        self._waiting: deque[Addition] = deque()
+        self._batch: list[Addition] = []
+        self._writing: asyncio.Task[None] | None = None
+        self._producers = sessions.producers()
+
+    async def add(self, addition: Addition) -> Stored:
+        """Waits for the earlier calls, and then for its own write."""
+        self._waiting.append(addition)
+        if self._writing is None:
+            self._producers[self._name] = self
+            self._start_writing()
+        try:
+            return await addition.result
+        except asyncio.CancelledError:
+            if self._writing is not None and all(each.result.done() for each in self._batch):
+                self._writing.cancel()
+            with warn_if_cancelled(f"{self._name}: put()") if addition.is_sent else nullcontext():
+                raise
+
+    def _after_write(self, writing: asyncio.Task[None]) -> None:
+        if writing.cancelled():
+            for each in self._batch:
+                each.result.cancel()
+        self._start_writing()
+
+    def _start_writing(self) -> None:
+        self._batch, size = [], 0
+        while self._waiting and len(self._batch) < SHARED_ITEMS:
+            first = self._waiting[0]
+            if not first.result.done():
+                size += sum(map(len, first.values))
+                if self._batch and not (first.may_share and self._batch[0].may_share and size <= SHARED_BYTES):
+                    break
+                self._batch.append(first)
+            self._waiting.popleft()
+        if not self._batch:
+            del self._producers[self._name]
+            self._writing = None
+            return
+        self._writing = asyncio.get_running_loop().create_task(self._write_batch(), context=self._batch[0].context)
+        self._writing.add_done_callback(self._after_write)
+
+    async def _write_batch(self) -> None:
+        batch, behind = self._batch, len(self._waiting)
+        try:
+            await self._write()
+        except Exception as error:  # noqa: BLE001   # the callers raise it
+            if len(batch) > 1 and isinstance(error, RequestError) and _is_refusal(error):
+                for each in reversed(batch):
+                    each.is_alone, each.is_sent = True, False
+                    self._waiting.appendleft(each)
+                return
+            _fail(batch, error)
+            if isinstance(error, UNREACHABLE_ERRORS):  # those behind it have waited for the cluster just as long
+                unsent = DeadlineExceededError(f"the item was not sent, because an earlier one has failed: {error}")
+                _fail([self._waiting.popleft() for _ in range(behind)], error if isinstance(error, ConnectError) else unsent)
+
+    async def _write(self) -> None:
+        first = self._batch[0]
+        session = await self._sessions.get(first.lease_options)
+        while True:
+            revision, indexes = await self._read_indexes([each for each in first.ids if each is not None])
+            batch = [each for each in self._batch if not each.result.done()]
+            if not batch:
+                return
+            keys, writes = self._writes(batch, revision, session.key(b""))
+            own = keys[0] if keys else self._keys.items
+            compare = [created_at(own, 0), *(changed_at(*each) for each in indexes.items()), *first.compare]
+            request = txn(compare, [*writes, *first.success], [get(_without_value(key)) for key in (own, *indexes)])
+            for each in batch:
+                each.is_sent = True
+            response = await self._send(request, may_repeat=not (first.compare or first.success))
+            if response.succeeded:
+                _succeed(batch, keys, response.header.revision)
+                return
+            if (earlier := found(response, 0)) is not None:  # only the response was lost
+                _succeed(batch, keys, earlier.create_revision)
+                return
+            first.is_sent = False
+            if all(_changed_at(response, at) == before for at, before in enumerate(indexes.values(), 1)):
+                raise CompareFailedError(self._name, "nothing was added")
+
+    async def _read_indexes(self, ids: Sequence[str]) -> tuple[int, dict[bytes, int]]:
+        """Returns the cluster's revision, and that of the index of each id. Raises DuplicateItemError.
+
+        An index counts only if its item exists, because workers of 0.9 and operators delete items without it.
+        """
+        calls, keys = self._sessions.calls, [self._keys.index(each) for each in ids]
+        if not ids:
+            return (await calls.range(one(self._keys.items))).header.revision, {}
+        response = await calls.txn(txn([], [get(one(key)) for key in keys]))
+        indexes = [found(response, at) for at in range(len(ids))]
+        if known := [(each, index.value) for each, index in zip(ids, indexes, strict=True) if index is not None]:
+            places = [folder + name for _, name in known for folder in (self._keys.items, self._keys.dead)]
+            there = await calls.txn(txn([], [get(_without_value(key)) for key in places]))
+            if duplicates := [known[at // 2][0] for at in range(len(places)) if found(there, at) is not None]:
+                raise DuplicateItemError(self._name, duplicates)
+        return response.header.revision, {key: _changed_at(response, at) for at, key in enumerate(keys)}
+
+    def _writes(self, batch: Sequence[Addition], revision: int, unique: bytes) -> tuple[list[bytes], list[rpc.RequestOp]]:
+        """Returns the keys of the new items, and the operations that put them."""
+        name_of = partial(item_name, revision=revision, unique=unique, time=unix_time())
+        keys: list[bytes] = []
+        writes = []
+        for addition in batch:
+            for value, item_id in zip(addition.values, addition.ids, strict=True):
+                name = name_of(priority=addition.priority, position=len(keys), item_id=item_id)
+                keys.append(self._keys.items + name)
+                writes.append(put(keys[-1], value))
+                if item_id is not None:
+                    writes.append(put(self._keys.index(item_id), name))
+        return keys, writes
+
+    async def _send(self, request: rpc.TxnRequest, *, may_repeat: bool) -> rpc.TxnResponse:
+        """A worker may remove the items before a new call compares their keys, so the program's own writes are sent only once."""
+        RESOLVES_DOUBT.set(True)  # in the context of this task only
+        send = partial(self._sessions.calls.txn, request)
+        return await (retry_until_known(send, within=self._sessions.limit) if may_repeat else send())
+
+
+def _is_refusal(error: RequestError) -> bool:
+    return error.executed is False and not isinstance(error, UNREACHABLE_ERRORS)
+
+
+def _without_value(key: bytes) -> rpc.RangeRequest:
+    return rpc.RangeRequest(key=key, keys_only=True)
+
+
+def _changed_at(response: rpc.TxnResponse, position: int) -> int:
+    key_value = found(response, position)
+    return 0 if key_value is None else key_value.mod_revision
+
+
+def _succeed(batch: Sequence[Addition], keys: list[bytes], revision: int) -> None:
+    for position, each in enumerate(batch):  # only calls with one item share a write
+        if not each.result.done():
+            each.result.set_result((keys[position : position + len(each.values)], revision))
+
+
+def _fail(additions: Sequence[Addition], error: Exception) -> None:
+    for each in additions:
+        if not each.result.done():
+            each.result.set_exception(error)

@@ -1,0 +1,140 @@
+"""A worker's claim of an item of a queue, and the ways in which it ends."""
+
+import asyncio
+from collections.abc import Iterable
+from functools import partial
+from traceback import format_exception_only
+from typing import TYPE_CHECKING
+
+from raftkv.errors import CompareFailedError, LeaseNotFoundError, LostError, RequestError
+from raftkv.pb import rpc
+from raftkv.recipes.delivery import Delivery
+from raftkv.recipes.held import Held
+from raftkv.recipes.queue_keys import name_of
+from raftkv.recipes.requests import changed_at, nested, put, txn
+from raftkv.recipes.session import Session, retry_until_known
+from raftkv.recipes.waiters import Position
+
+if TYPE_CHECKING:
+    from raftkv.recipes.queue import Item, Queue
+
+
+class Job(Held):
+    """A claimed item. The claim ends with `done`, `failed` or `release`."""
+
+    def __init__(self, queue: "Queue", session: Session, place: Position, item: "Item", delivery: Delivery) -> None:
+        self._time_limit: asyncio.TimerHandle | None = None
+        super().__init__(queue.name, session, place)
+        self.value = item.value
+        self.id = item.id
+        """The id with which the item was put."""
+        self.attempt = delivery.attempts + 1
+        """1 for the first worker that gets the item, 2 for the next."""
+        self._queue = queue
+        self._delivery = delivery
+        self._item = item
+
+    def guard(self) -> rpc.Compare:
+        """A comparison that makes a transaction effective only while this is held."""
+        return changed_at(self.key, self.token)  # a failed attempt writes the key again
+
+    async def done(self, *, compare: Iterable[rpc.Compare] = (), success: Iterable[rpc.RequestOp] = ()) -> None:
+        """Removes the item, because the work is done.
+
+        Args:
+            compare: Comparisons as for `txn`. The item is removed only if all are true.
+            success: Operations as for `txn`, such as the put of a result. They are committed with the removal, or not at all.
+
+        Raises:
+            CompareFailedError: A comparison is false. The claim stays, as it does if the cluster refuses these arguments.
+            LostError: The claim was lost, so another worker may do the work again.
+            ConnectError, DeadlineExceededError: The cluster did not respond. The item returns to the queue if it still exists.
+        """
+        compare, success = [*compare], [*success]
+        claimed = [self.guard(), changed_at(self._item.key, self._item.revision)]
+        removal = self._queue._keys.removal(name_of(self.key))
+        request = txn([*claimed, *compare], [*success, *removal], [nested(txn(claimed))] if compare else [])
+        self.check()
+        self._end_watching()
+        removed = stays = False
+        try:
+            response = await self._session.calls.txn(request)
+            removed = response.succeeded
+            stays = not removed and any(each.response_txn.succeeded for each in response.responses)
+        except RequestError as error:
+            stays = bool(compare or success) and error.executed is False
+            raise
+        finally:
+            if stays and not self._release_queued:
+                self._resume()
+            else:
+                self._mark_released()
+                if not removed:
+                    self._session.start(self._session.give_up_key(self.key, self._delete_key))
+        if stays:
+            raise CompareFailedError(self.name, "the item was not removed")
+        if not removed:
+            raise LostError(self.name, "its claim has ended, or the item was changed")
+
+    async def failed(self, error: BaseException | str = "the worker has reported a failure") -> None:
+        """Reports that the work has failed. The item is available again after a pause.
+
+        After the last attempt it becomes a dead letter, which records `error`.
+        """
+        text = "".join(format_exception_only(error)).strip() if isinstance(error, BaseException) else str(error)
+        await self._end_hold(partial(self._fail, text))
+
+    async def _fail(self, error: str) -> None:
+        queue, calls = self._queue, self._session.store
+        if queue.retries.is_last(self.attempt):
+            if not await queue._set_aside(calls, self._item, self.guard(), self.attempt, error):
+                await self._delete_key()  # the item was changed in the meantime, so it counts as another one
+            return
+        pause = (await retry_until_known(lambda: queue.calls.grant(queue.retries.pause_after(self.attempt)))).ID
+        try:
+            await calls.txn(txn([self.guard()], [put(self.key, b"", pause)]))  # never larger, so no quota refuses it
+        except LeaseNotFoundError:  # a call was late, and the pause has passed
+            await self._delete_key()
+
+    # --- the time limit
+
+    def _limit_time(self, seconds: float) -> None:
+        """Called when the worker gets this job."""
+        self._time_limit_s = seconds
+        if not self._over.done():
+            self._time_limit = asyncio.get_running_loop().call_later(seconds, self._expire)
+
+    def _expire(self) -> None:
+        reason = f"its time limit of {self._time_limit_s:g} s has passed"
+        self._lose(reason)
+        if self._session.usable and not self._session.ending:
+            self._session.start(self._session.give_up_key(self.key, partial(self._fail, reason)))
+
+    def _end_watching(self) -> None:
+        super()._end_watching()
+        if self._time_limit is not None:
+            self._time_limit.cancel()
+
+    def _resume(self) -> None:
+        """Reverses `_end_watching`."""
+        if self._time_limit is not None:
+            self._time_limit = asyncio.get_running_loop().call_at(self._time_limit.when(), self._expire)
+        self._begin_watching()
+
+    # --- jobs that no worker gets
+
+    async def _remove(self) -> bool:
+        """As `done`, before a worker has got the item. Unless this returns True, the item stays in the queue."""
+        self._mark_released()
+        try:
+            removed = await self._delivery.remove()
+        except BaseException as error:
+            await self._take_back(error)
+            raise
+        if not removed:
+            await self._take_back()
+        return removed
+
+    async def _take_back(self, failure: BaseException | None = None) -> None:
+        self._mark_released()
+        await self._delivery.take_back(failure)
