@@ -53,6 +53,7 @@ if TYPE_CHECKING:
         BlockingQueue,
         BlockingReadWriteLock,
     )
+    from raftkv.client.blocking_semaphore import BlockingSemaphore
     from raftkv.client.blocking_watch import BlockingLease, BlockingTreeCache, BlockingWatch
     from raftkv.client.elector import BlockingElector
     from raftkv.client.jobs.blocking import BlockingRendezvous, BlockingWorker
@@ -68,6 +69,7 @@ else:
     BlockingParty = deferred("raftkv.client.blocking_recipes", "BlockingParty")
     BlockingQueue = deferred("raftkv.client.blocking_recipes", "BlockingQueue")
     BlockingReadWriteLock = deferred("raftkv.client.blocking_recipes", "BlockingReadWriteLock")
+    BlockingSemaphore = deferred("raftkv.client.blocking_semaphore", "BlockingSemaphore")
     BlockingLease = deferred("raftkv.client.blocking_watch", "BlockingLease")
     BlockingTreeCache = deferred("raftkv.client.blocking_watch", "BlockingTreeCache")
     BlockingWatch = deferred("raftkv.client.blocking_watch", "BlockingWatch")
@@ -390,7 +392,7 @@ class BlockingClient(BlockingTwin[Client]):
     adopt_lease = wrapping(Client.adopt_lease, BlockingLease)
     lock = wrapping(Client.lock, BlockingLock)
     read_write_lock = wrapping(Client.read_write_lock, BlockingReadWriteLock)
-    semaphore = wrapping(Client.semaphore, BlockingLock)
+    semaphore = wrapping(Client.semaphore, BlockingSemaphore)
     barrier = wrapping(Client.barrier, BlockingBarrier)
     double_barrier = wrapping(Client.double_barrier, BlockingDoubleBarrier)
     queue = wrapping(Client.queue, BlockingQueue)

@@ -6,6 +6,7 @@ async with lock as held: ...         released at the end; if the lock is lost, t
 
 import asyncio
 from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -13,6 +14,7 @@ from types import TracebackType
 from typing import Any
 
 from raftkv.errors import LostError, NotAcquiredError, RequestError, SessionExpiredError
+from raftkv.pb.kv import KeyValue
 from raftkv.recipes import arguments, key_names
 from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.contenders import Contender
@@ -133,17 +135,16 @@ async def _wait_after_refusal(session: Session, name: str, ahead: Waiters, place
 
 
 async def delete_after(putting: asyncio.Task[Any], session: Session, *keys: bytes) -> None:
-    """Waits until a task that puts the last of `keys` has ended, then deletes them all. Only for keys that no other caller uses."""
+    """Waits until a task that puts `keys` has ended, then deletes them at once. Only for keys that no other caller uses."""
     await asyncio.wait([putting])
     failure = None if putting.cancelled() else putting.exception()
     was_refused = isinstance(failure, RequestError) and failure.executed is False
-    for key in keys:
-        attempt = partial(withdraw, session.store, key)
-        with suppress(RequestError):
-            if was_refused and key == keys[-1]:  # a caller that is always refused must not start retries with each call
-                await retry_until_known(attempt)
-            else:
-                await session.give_up_key(key, attempt)
+    attempt = partial(withdraw, session.store, *keys)
+    with suppress(RequestError):
+        if was_refused:  # a caller that is always refused must not start retries with each call
+            await retry_until_known(attempt)
+        else:
+            await session.give_up_key(keys[0], attempt)
 
 
 class Acquirable[AnyHeld: Held](Cancellable, ABC):
@@ -179,7 +180,7 @@ class Acquirable[AnyHeld: Held](Cancellable, ABC):
         self._timeout = arguments.optional_seconds("timeout", timeout)
         self._blocking = blocking
         self._blocks: OpenBlocks[tuple[AnyHeld, Block]] = OpenBlocks()
-        """The `async with` blocks of each task. A task may hold several places of a semaphore, and leaves their blocks in reverse
+        """The `async with` blocks of each task. A task may hold several slots of a semaphore, and leaves their blocks in reverse
         order.
         """
         self._stop_timeout_s = arguments.optional_seconds("stop_timeout", stop_timeout)
@@ -221,6 +222,12 @@ class Acquirable[AnyHeld: Held](Cancellable, ABC):
             ClientClosedError: The client was closed during the wait.
             WaitCancelledError: `cancel` was called.
         """
+        return await self._acquire_with(self._acquire_if_healthy, blocking=blocking, timeout=timeout, owner=owner)
+
+    async def _acquire_with(
+        self, acquire: Callable[..., Awaitable[AnyHeld]], *, blocking: bool | None, timeout: float | None, owner: object
+    ) -> AnyHeld:
+        """Implements the timeout, cancellation and ownership around `acquire`, which has the parameters of `_acquire`."""
         owner = owner or asyncio.current_task()
         identity = self._identity  # a semaphore or party returns a new one each time
         self._sessions.reject_reentry(identity, self.name, owner)
@@ -242,7 +249,7 @@ class Acquirable[AnyHeld: Held](Cancellable, ABC):
             async with self._unless_cancelled(), within(seconds or None, missing):
                 held = await self._sessions.use(
                     self._lease_options,
-                    lambda session: self._acquire_if_healthy(session, blocking=wait and seconds != 0, waiting_for=waiting_for),
+                    lambda session: acquire(session, blocking=wait and seconds != 0, waiting_for=waiting_for),
                 )
         except NotAcquiredError as error:
             if wait:
@@ -280,11 +287,15 @@ class Acquirable[AnyHeld: Held](Cancellable, ABC):
 
     async def contenders(self) -> list[Contender]:
         """The holders, and then the waiting clients in their order, each with its host, its process and since when."""
-        line = self._line_of_all
-        found = sorted(line.members((await self._sessions.calls.range(line.all())).kvs), key=lambda each: each.create_revision)
+        found = sorted(await self._read_contenders(), key=lambda each: each.create_revision)
         holders = key_names.owner_keys(self._KIND, self._prefix, found)
         contenders = [Contender(each.key, each.value, each.create_revision, each.lease, each.key in holders) for each in found]
         return await self._sessions.key_owners.describe(sorted(contenders, key=lambda each: not each.holds))
+
+    async def _read_contenders(self) -> list[KeyValue]:
+        """One key for each client that holds it or waits for it."""
+        line = self._line_of_all
+        return line.members((await self._sessions.calls.range(line.all())).kvs)
 
     @property
     def _line_of_all(self) -> Waiters:

@@ -13,6 +13,7 @@ The stored limit is among the holders, so that one read and one watch cover both
 """
 
 import json
+import re
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final, NamedTuple
@@ -21,6 +22,7 @@ from raftkv.pb.kv import KeyValue
 
 LINE: Final = b"line/"
 HELD: Final = b"held/"
+_LIMIT: Final = re.compile(rb"[1-9][0-9]{0,18}")
 
 
 class Holder(NamedTuple):
@@ -67,4 +69,4 @@ def limit_key(name: bytes) -> bytes:
 
 def limit_of(value: bytes) -> int | None:
     """Decodes the value of `limit_key`. None: it is no limit, and has no effect."""
-    return int(value) or None if value.isdigit() and len(value) < 20 else None  # noqa: PLR2004 (the digits of an int64)
+    return int(value) if _LIMIT.fullmatch(value) else None

@@ -138,10 +138,14 @@ async def enter(
     *,
     front: int = 1,
     also_read: rpc.RangeRequest | None = None,
+    also_write: Iterable[rpc.RequestOp] = (),
 ) -> EnterResult:
-    """Puts the key, or returns its position if it exists, and reads the `front` oldest keys and `also_read`. Idempotent."""
+    """Puts the key, or returns its position if it exists, and reads the `front` oldest keys and `also_read`. Idempotent.
+
+    `also_write` is executed with the put, after the reads.
+    """
     reads = [get(each) for each in (waiters.oldest(front), also_read) if each is not None]
-    request = txn([created_at(key, 0)], [put(key, value, lease), *reads], [get(one(key)), *reads])
+    request = txn([created_at(key, 0)], [put(key, value, lease), *reads, *also_write], [get(one(key)), *reads])
     response = await store.txn(request)
     oldest = found(response, 1)
     if response.succeeded:
@@ -151,7 +155,7 @@ async def enter(
         assert known is not None, "the comparison has found a key"
         place, before = Position(key, known.create_revision), known.value
     is_first = oldest is None or oldest.create_revision == place.revision
-    head, *others = (each.response_range for each in response.responses[1:])
+    head, *others = (each.response_range for each in response.responses[1 : 1 + len(reads)])
     return EnterResult(place, response.header, before, None if is_first else oldest, head.kvs, *others)
 
 
@@ -169,7 +173,8 @@ async def wait_at_front(store: KV, waiters: Waiters, entry: EnterResult, waiting
     that was the oldest key at that revision, which is all that a read would show.
     """
     own, clock = entry.place.key, asyncio.get_running_loop().time
-    keys = [each.key for each in waiters.members(entry.front)]
+    front = waiters.members(entry.front)
+    keys = [each.key for each in front if each.key == own or each.create_revision != entry.place.revision]
     if own not in keys:
         return False
     ahead, began = keys[: keys.index(own)], clock()
@@ -253,9 +258,9 @@ async def leave(store: UnaryKV, place: Position) -> rpc.TxnResponse:
     return await store.txn(txn([created_at(place.key, place.revision)], [delete(place.key)]))
 
 
-async def withdraw(store: UnaryKV, key: bytes) -> None:
+async def withdraw(store: UnaryKV, *keys: bytes) -> None:
     """Undoes an `enter` with unknown outcome. Only for keys that no other caller uses."""
-    await store.txn(txn([], [delete(key)]))
+    await store.txn(txn([], map(delete, keys)))
 
 
 PUTS = rpc.WatchCreateRequest.NODELETE

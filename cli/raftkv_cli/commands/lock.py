@@ -89,10 +89,19 @@ def _health_check(name: str, ttl: int, options: dict[str, Any]) -> HealthCheck |
     raftkv lock backup --health-check 'mountpoint -q /backup' -- ./backup.sh
     raftkv lock backup
     raftkv lock backup --status
+    raftkv lock gpus --limit 4 --count 2 -- sh -c 'CUDA_VISIBLE_DEVICES=$RAFTKV_SLOTS ./train.sh'
+    raftkv lock gpus --set-limit 8
     """,
 )
 @click.argument("name")
 @click.argument("words", metavar="[PROGRAM [ARGUMENTS]...]", nargs=-1)
+@click.option("--limit", type=Number(min=1), help="Acquire the semaphore NAME, which has this many slots, instead of the lock.")
+@click.option("--count", type=Number(min=1), help="With --limit: the number of slots to take, all or none.  [default: 1]")
+@click.option("--label", help="With --limit: a text that `raftkv describe` shows beside this holder.")
+@click.option(
+    "--set-limit", type=Number(min=1), help="Only store a limit for the semaphore, which overrides that of all its clients."
+)
+@click.option("--unset-limit", is_flag=True, help="Only remove the stored limit of the semaphore.")
 @click.option(
     "--ttl",
     type=WholeDuration("s", min=1),
@@ -115,6 +124,11 @@ def lock(
     *,
     name: str,
     words: tuple[str, ...],
+    limit: int | None,
+    count: int | None,
+    label: str | None,
+    set_limit: int | None,
+    unset_limit: bool,
     ttl: int,
     lock_delay: float | None,
     disconnect_grace: float | None,
@@ -128,6 +142,9 @@ def lock(
     The program gets ETCD_LOCK_KEY, ETCD_LOCK_REV and the fencing token RAFTKV_LOCK_TOKEN in its environment, and its exit code is
     returned. If the lock is lost or handed over, the program is terminated, and the exit code is 1.
     Without a program, prints the key of the lock once it is acquired.
+
+    With --limit, the program also gets the numbers of its slots in RAFTKV_SLOTS, such as `0,1`. A semaphore and a lock with the
+    same name do not exclude each other, so pass --limit even if a limit is stored.
     """
     task = _Task(
         [*words, *program_arguments(click.get_current_context())],
@@ -136,17 +153,35 @@ def lock(
         _health_check(name, ttl, health),
         lock_delay or 0.0,
     )
+    if limit is None and (count is not None or label is not None):
+        raise click.UsageError(f"{'--label' if count is None else '--count'} needs --limit")
+    if set_limit is not None or unset_limit:
+        if task.program or status or limit is not None or (set_limit is not None and unset_limit):
+            raise click.UsageError("--set-limit and --unset-limit exclude each other, a program, --limit and --status")
+        _store_limit(cli, name, set_limit)
+        return
+
+    def acquirable(client: Client) -> Acquirable[Any]:
+        options: dict[str, Any] = {"ttl": ttl, "delay": task.delay, "disconnect_grace": disconnect_grace}
+        if limit is None:
+            return client.lock(name, **options)
+        return client.semaphore(name, limit, count=count or 1, label=label or "", **options)
+
     if status:
         if task.program:
             raise click.UsageError("--status runs no program; put the program and its options after --")
-        cli.show(cli.call(lambda client: _status(client, client.lock(name))))
+        cli.show(cli.call(lambda client: _status(client, acquirable(client))))
         return
 
     async def hold(client: Client) -> int:
-        resource = client.lock(name, ttl=ttl, delay=task.delay, disconnect_grace=disconnect_grace)
-        return await _hold(cli, client, resource, task)
+        return await _hold(cli, client, acquirable(client), task)
 
     _exit(cli.call(hold))
+
+
+def _store_limit(cli: CliContext, name: str, limit: int | None) -> None:
+    cli.call(lambda client: client.semaphore(name, 1).set_limit(limit))
+    echo(f"{name}: " + ("no limit is stored" if limit is None else f"the stored limit is {limit}"), err=True)
 
 
 @click.command(
@@ -269,6 +304,8 @@ async def _hold[AnyHeld: Held](cli: CliContext, client: Client, resource: Acquir
 
 
 async def _run_task(cli: CliContext, client: Client, held: Held, signals: SignalQueue, task: _Task) -> int:
+    from raftkv.recipes.semaphore import HeldSlots
+
     if not task.program:
         cli.show(await client.range(held.key))
         await holding.hold_until_signal(held, signals, task.health)
@@ -278,17 +315,21 @@ async def _run_task(cli: CliContext, client: Client, held: Held, signals: Signal
         "ETCD_LOCK_REV": b"%d" % int(held.token),
         "RAFTKV_LOCK_TOKEN": held.token.encode().encode(),
     }
+    if isinstance(held, HeldSlots):
+        variables["RAFTKV_SLOTS"] = b",".join(b"%d" % slot for slot in held.slots)
     program = Program(task.program, variables, task.grace)
     return await holding.run(held, signals, program, lambda: holding.kept_alive(client, held.lease, task.delay), task.health)
 
 
 async def _status[AnyHeld: Held](client: Client, resource: Acquirable[AnyHeld]) -> ContenderList:
     """Returns the clients of the lock, or else those of a semaphore or read-write lock with its name."""
-    from raftkv.recipes.key_names import LOCK_KINDS
+    from raftkv.recipes.key_names import LOCK_KINDS, SEMAPHORE
 
     if not (contenders := await resource.contenders()):
         for other in await find_named(client, resource.name):
-            if other.kind in LOCK_KINDS:
+            if other.kind == SEMAPHORE:
+                contenders += await client.semaphore(resource.name, 1).contenders()
+            elif other.kind in LOCK_KINDS:
                 contenders += await with_processes(client, other.clients)
             else:
                 echo(f"{resource.name} is a {other.kind}: see `raftkv describe {shlex.quote(resource.name)}`", err=True)
