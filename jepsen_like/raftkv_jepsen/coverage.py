@@ -146,7 +146,8 @@ def _reasons(model: str, history: History) -> Reasons:
         if event.f in own.messages:
             yield from _of_message(model, event)
         elif event.f in own.operations and model not in CLUSTER_MODELS:
-            raise HistoryError(f"{history.place_of(history.events.index(event))}: a response has the type ok, not receive")
+            place = history.place_of(history.events.index(event))
+            raise HistoryError(f"{place}: a response has the type ok, not receive; give a notification another f")
         elif event.f not in _CONTEXT:
             yield event.f, _left_to([name for name, each in CLUSTER_MODELS.items() if event.f in each.messages])
 

@@ -59,6 +59,8 @@ class Recorder:
     Times come from `clock`, by default the machine's monotonic clock, so the files of several processes on one machine can be merged.
     """
 
+    _has_ended = True
+
     def __init__(self, directory: str | Path | None = None, *, clock: Clock | None = None) -> None:
         self._directory = None if directory is None else Path(directory).resolve()
         if self._directory is not None:
@@ -71,6 +73,7 @@ class Recorder:
         self._idle_processes: list[int] = []
         """A heap. A process whose operation has an unknown outcome never becomes idle, as in Jepsen."""
         self._begin_process()
+        self._has_ended = False
         _RECORDERS.add(self)
 
     def _begin_process(self) -> None:
@@ -174,12 +177,19 @@ class Recorder:
             return []
         return [Event("unrecorded", "recorder", "call", time=self._clock.now(), error=unread_calls.PROBLEM)]
 
-    def _end_process(self) -> None:
-        """Another process may check the directory later."""
+    def __del__(self) -> None:
+        self._end()
+
+    def _end(self) -> None:
+        """Marks an incomplete directory, which may be checked without this recorder."""
+        if self._has_ended:
+            return
+        self._has_ended = True
         if self._directory is not None and self._directory.exists():
             with self._lock:
                 for event in self._calls_of_workers():
                     self._append(event)
+        self._unread.close()
 
 
 _RECORDERS: WeakSet[Recorder] = WeakSet()
@@ -193,7 +203,7 @@ def _after_fork() -> None:
 @atexit.register  # runs before the function of unread_calls.py, which was registered earlier
 def _at_exit() -> None:
     for recorder in list(_RECORDERS):
-        recorder._end_process()  # noqa: SLF001  (as above)
+        recorder._end()  # noqa: SLF001  (as above)
 
 
 os.register_at_fork(after_in_child=_after_fork)

@@ -55,6 +55,12 @@ def test_console_timed_out_read_is_dropped_and_info_stays_open() -> None:
     assert judged(text + console("0 :invoke :read\tnil", "0 :ok :read\tnil"), CasRegister()) is Validity.VIOLATION
 
 
+@pytest.mark.parametrize(("response", "has_swapped"), [("[:x [1 3]]", True), ("[:x false]", False), ("[false 1]", False)])
+def test_a_console_cas_has_not_swapped_if_its_response_has_false(response, has_swapped):
+    (cas,) = formats.parse(console("1 :invoke :cas\t[:x [1 3]]", f"1 :ok :cas\t{response}")).operations
+    assert cas.outcome is has_swapped
+
+
 def test_console_lines_of_later_releases_and_of_the_nemesis_are_read() -> None:
     text = (
         "2026-01-01 12:00:00,123{GMT}\tINFO\t[jepsen worker 3] jepsen.util: 3\t:invoke\t:write\t4\n"

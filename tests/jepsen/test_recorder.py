@@ -231,3 +231,59 @@ for seen in (None, "stale" * 1000):
     )
     with pytest.raises(HistoryError, match="full disk"):
         load_history(tmp_path / "run")
+
+
+ROUNDS = """
+import multiprocessing, sys
+from raftkv_jepsen.testing import HistoryError, Recorder, check_history, load_history
+
+def read(value, given=None):
+    with (given or recorder).call("read") as call:
+        call.result = value
+
+def run(own, pool, *arguments):
+    with own.call("write", 2):
+        pass
+    read(2, own)
+    pool.starmap(read, [arguments] * 3)
+
+def report(history):
+    try:
+        print(check_history(history(), "register").validity)
+    except HistoryError:
+        print("refused")
+
+Pool = multiprocessing.get_context("spawn").Pool
+recorder = Recorder("default") if sys.argv[1] == "rebound" else Recorder()
+if __name__ == "__main__":
+    with Pool(1) as pool:
+        if sys.argv[1] == "rebound":
+            recorder = Recorder("run")
+            run(recorder, pool, 1)
+            report(recorder.history)
+        elif sys.argv[1] == "dropped":
+            run(Recorder("run"), pool, 1)
+            report(lambda: load_history("run"))
+        elif sys.argv[1] == "reused":
+            for _ in range(2):
+                recorder = Recorder()
+                run(recorder, pool, 1)
+                report(recorder.history)
+        else:
+            both = [Recorder("a"), Recorder("b")]
+            for each in both:
+                run(each, pool, 2, each)
+            del both, each
+            report(lambda: load_history("a"))
+            report(lambda: load_history("b"))
+"""
+
+
+@pytest.mark.parametrize(
+    ("program", "verdicts"),
+    [("rebound", "refused"), ("dropped", "refused"), ("reused", "refused refused"), ("passed", "ok ok")],
+)
+def test_calls_of_workers_count_whenever_the_parent_creates_or_drops_its_recorders(program, verdicts, tmp_path):
+    (tmp_path / "rounds.py").write_text(ROUNDS)
+    done = subprocess.run([sys.executable, "rounds.py", program], cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert (done.stdout.split(), done.stderr) == (verdicts.split(), "")

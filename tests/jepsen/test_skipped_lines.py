@@ -52,6 +52,8 @@ DOUBTFUL = {
     "later comment": (BEGINNING + "// a read\n", "line 4 is a comment"),
     "a date as time": (BEGINNING + STALE % '"value":1,"time":"12:00"', "line 4: time must be a number, not '12:00'"),
     "mistyped type": (CONSOLE + "INFO  jepsen.util - 1	:okk	:read	2\n", "line 5 is not an operation"),
+    "cut after the process": (CONSOLE + "INFO  jepsen.util - 1\n", "line 5 is not an operation"),
+    "no blanks": (CONSOLE + "INFO  jepsen.util - 1:ok:read 2\n", "line 5 is not an operation"),
     "mistyped process": (CONSOLE + "INFO  jepsen.util - 7	:ok	:read	2\n", "line 5: .* without an invocation"),
     "missing colon": (CONSOLE + "INFO  jepsen.util - 1\tok\t:read\t2\n", "line 5 is not an operation"),
     "cut log": (CONSOLE + "INFO  jeps", "line 5 may be a cut"),

@@ -21,7 +21,7 @@ from raftkv_jepsen.history import Event, EventType, History, Operation, pair
 
 LOG_LINE = re.compile(r"\bjepsen\.\S+.*?[-:]\s+(\S+)\s+:(invoke|ok|fail|info)\s+:(\S+)(?:[ \t]+(.*))?$")
 """`INFO  jepsen.util - 3<TAB>:invoke<TAB>:cas<TAB>[0 3]`. Later releases have a time before the level and a thread after it."""
-LIKE_LOG_LINE = re.compile(r"\bjepsen\.\S+.*?[-:]\s+\d+\s+:|\bjepsen\.util\s*[-:]\s+\d+\s|\s:(?:invoke|ok|fail)\s+:")
+LIKE_LOG_LINE = re.compile(r"\bjepsen\.\S+.*?[-:]\s+\d+\s+:|\bjepsen\.util\s*[-:]\s+\d+(?:[\s:]|$)|\s:(?:invoke|ok|fail)\s+:")
 """Matches such a line even if it has a typing error."""
 EDN_EVENT = re.compile(r"[\[(]?\s*(?:#\S*\s*)?\{[^{}]*:(?:type|process)\b")
 NANOSECONDS = 1e9
@@ -68,8 +68,6 @@ def _log_events(text: str) -> Iterator[tuple[str, Event]]:
 def _console_event(event: Event) -> Event:
     if event.type == "fail" and event.f == "cas" and isinstance(event.value, tuple):
         return Event("ok", event.process, "cas", value=False)
-    if event.type == "ok" and event.f == "cas":
-        return Event("ok", event.process, "cas", value=event.value is not False)
     return event
 
 
@@ -185,18 +183,17 @@ def _history(name: str, events: Iterable[tuple[str, Event]]) -> History:
     placed = list(events)
     history = pair([event for _, event in placed], [place for place, _ in placed])
     history.format = name
-    if name != CONSOLE_LOG:
-        history.operations = [
-            replace(each, outcome=_has_swapped(each)) if each.f == "cas" and each.end is not None else each
-            for each in history.operations
-        ]
+    history.operations = [
+        replace(each, outcome=_has_swapped(each)) if each.f == "cas" and each.end is not None else each
+        for each in history.operations
+    ]
     return without_nil_reads(history) if name in EDN_FORMATS else history
 
 
 def _has_swapped(cas: Operation) -> bool:
     """Jepsen's response repeats the argument. With independent keys, false comes as `[key false]`."""
     if isinstance(cas.outcome, tuple) and cas.outcome and cas.outcome != cas.argument:
-        return cas.outcome[-1] is not False
+        return not any(each is False for each in cas.outcome)
     return cas.outcome is not False
 
 
