@@ -3,8 +3,8 @@
 Values are read at each scrape, in a thread beside the event loop. Two of them may therefore belong to different times. They are
 replaced as a whole or only increase.
 
-Clients cannot create series: keys, users and lease ids are no labels, and at most a hundred jobs have samples. All other labels
-have few values: methods, status codes, members, alarms and health checks.
+The number of series is bounded: keys, users and lease ids are no labels, and at most a hundred jobs and a hundred queues have
+samples. All other labels have few values: methods, status codes, members, alarms and health checks.
 """
 
 from collections.abc import Iterator
@@ -24,7 +24,7 @@ from raftkv.server.metrics.sources import Sources
 from raftkv.server.metrics.state import state_samples
 from raftkv.server.rpc.downgrades import API_VERSION, STORAGE_VERSION
 
-_NAMING_LABELS = frozenset({"training_job", "prefix", "role"})
+_NAMING_LABELS = frozenset({"training_job", "prefix", "role", "queue"})
 
 
 class _WithoutNames(Collector):
@@ -51,7 +51,7 @@ class NodeMetrics(Collector):
         return generate_latest(self._registry)
 
     def text_without_names(self) -> bytes:
-        """As `text`, without the series that name jobs, prefixes or roles."""
+        """As `text`, without the series that name jobs, queues, prefixes or roles."""
         return generate_latest(_WithoutNames(self._registry))
 
     def describe(self) -> list[Metric]:
@@ -71,6 +71,7 @@ class NodeMetrics(Collector):
         yield from job_samples(machine.rendezvous.jobs, sources.job_times, machine.rendezvous.rules.max_jobs)
         yield from lighthouse_samples(machine.lighthouses.jobs, sources.lighthouse, sources.lighthouse_callers)
         yield from quota_samples(sources)
+        yield from sources.queues.samples()
         yield from sources.calls.samples()
         yield from sources.health.samples()
         yield from sources.certificates.samples()

@@ -9,6 +9,7 @@ from raftkv.server.metrics.growth import Growth
 from raftkv.server.metrics.health import HealthCounts
 from raftkv.server.metrics.jobs import JobTimes
 from raftkv.server.metrics.loop_lag import LoopLag
+from raftkv.server.metrics.queues import QueueDepths
 from raftkv.server.peer.tcp import TcpTransport
 from raftkv.server.replica.leader.primary_lessor import PrimaryLessor
 from raftkv.server.replica.leader.quorum_coordinator import QuorumCoordinator
@@ -29,6 +30,7 @@ class Sources:
     health: HealthCounts
     certificates: Certificates
     growth: Growth
+    queues: QueueDepths
     lag: LoopLag
     leases: PrimaryLessor
     job_times: JobTimes

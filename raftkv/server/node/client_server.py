@@ -24,6 +24,7 @@ from raftkv.server.metrics.certificates import Certificates
 from raftkv.server.metrics.growth import Growth
 from raftkv.server.metrics.health import HealthCounts
 from raftkv.server.metrics.node import NodeMetrics
+from raftkv.server.metrics.queues import QueueDepths
 from raftkv.server.metrics.sources import Sources
 from raftkv.server.node.addresses import is_loopback, listening_urls
 from raftkv.server.node.component_settings import (
@@ -181,6 +182,7 @@ def _sources(node: Node, config: ServerConfig, calls: CallCounts) -> Sources:
         health=HealthCounts(),
         certificates=Certificates(certificate_files(config), revocation_lists(config), trusted_ca_files(config)),
         growth=Growth(node.replica, auto_compaction=bool(config.compaction_retention)),
+        queues=QueueDepths(node.replica),
         lag=node.lag,
         leases=node.leases,
         job_times=node.job_times,

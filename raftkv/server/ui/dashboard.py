@@ -88,6 +88,7 @@ class Dashboard:
         """Starts to record events and to respond to other members."""
         self._activity.start()
         self._sources.growth.start()
+        self._sources.queues.start()
         self._cluster.start()
         self._rounds.start()
         self._event_log.start()
@@ -96,6 +97,7 @@ class Dashboard:
         """Ends all streams, so that the node does not wait for open pages."""
         self._activity.stop()
         self._sources.growth.stop()
+        self._sources.queues.stop()
         self._event_log.stop()
         self._event_streams.stop()
 
