@@ -48,6 +48,7 @@ SECTIONS = {
         "hand-over": LazyCommand(
             "raftkv_cli.commands.interventions:hand_over", "Make a leader or the holder of a lock stop its work and release."
         ),
+        "queue": LazyCommand("raftkv_cli.commands.queue:queue", "List queues, and show, add and remove their items."),
         "requeue": LazyCommand("raftkv_cli.commands.interventions:requeue", "Put dead letters back into their queue."),
     },
     "Training jobs": {

@@ -8,8 +8,9 @@ A lock is only a set of keys (raftkv.recipes.waiters), so there is no list of lo
     NAME/in/694d81                    with the value AT_BARRIER, a double barrier
     NAME/read/694d81  NAME/write/...  a read-write lock; its number has a leading zero (raftkv.recipes.name_conflicts)
     NAME/held/694d81  NAME/line/...   a semaphore; only NAME/line/: a queue, because a semaphore with waiting clients has holders
+    NAME/held/limit                   without a lease, the stored limit of a semaphore (raftkv.recipes.slot_keys)
 
-Locks of etcd's clients have the same names. The items of a queue have no lease, but names of a fixed form (raftkv.recipes.queue).
+Locks of etcd's clients have the same names. The items of a queue have no lease, but names of a fixed form (raftkv.recipes.queue_keys).
 """
 
 import re

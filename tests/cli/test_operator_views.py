@@ -79,7 +79,7 @@ def test_queue_shows_items_claimants_and_dead_letters(raftkv):
         ("failed once", "retry later", 0, 1),
         ("in work", "claimed", 1, 1),
         ("untouched", "ready", 2, 0),
-        ("<b>poison</b>", "dead", -1, None),
+        ("<b>poison</b>", "dead", -1, 1),
     ]
     assert mail["clients"][0]["value"] == mail["queue"][1]["id"]
     while f"pid {os.getpid()}" not in (text := raftkv("describe", "app/mail", "--limit=1")):  # reported in the background
@@ -102,7 +102,7 @@ def test_lock_may_be_named_like_a_part_of_another_recipe(client, raftkv):
 def test_hand_over_does_not_guess_the_holder(raftkv):
     assert "several holders" in raftkv("hand-over", "app/gpus", code=1)
     assert "no holder with token 1" in raftkv("hand-over", "app/servers", "--token=1", code=1)
-    assert "it is a queue" in raftkv("hand-over", "app/mail", code=1)
+    assert "is a queue" in raftkv("hand-over", "app/mail", code=1)
 
 
 def test_a_holder_that_outlasts_a_hand_over_is_shown_with_its_work(client, raftkv):

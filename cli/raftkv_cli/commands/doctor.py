@@ -17,6 +17,7 @@ from raftkv_cli.inspection import cluster_checks, member_checks
 from raftkv_cli.inspection.facts import ClusterFacts
 from raftkv_cli.inspection.gather import inspect_cluster, inspect_own_certificate
 from raftkv_cli.inspection.jobs import inspect_closed_jobs, inspect_jobs
+from raftkv_cli.inspection.queues import inspect_queues
 from raftkv_cli.processes.signals import run_interruptible
 
 COLOURS = {Severity.CRITICAL: "red", Severity.WARNING: "yellow", Severity.NOTE: "cyan"}
@@ -47,6 +48,7 @@ def doctor(cli: CliContext, /, *, hashes: bool) -> None:
             if any(finding.check == "near-quota" for finding in findings):
                 findings += run_interruptible(inspect_closed_jobs(cli, leader.status.dbSize))
             findings += run_interruptible(inspect_jobs(cli))
+            findings += run_interruptible(inspect_queues(cli, leader.metrics))
     if cli.settings.write_out == "json":
         click.echo(json.dumps([_row(finding) for finding in findings]))
     else:

@@ -2,7 +2,7 @@
 
 A hand-over is a request: a key beside that of the holder, which the holder watches. Only the holder deletes its own key, after its
 work has stopped. The request has the lease of this command, so it does not outlast the command. Its value is the timeout.
-With --force, the command deletes the holder's key instead.
+With --force, the command deletes the holder's key instead. Workers of a queue do not watch for requests, so a claim needs --force.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ import click
 
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
-from raftkv_cli.commands.locks import find_named, find_stopping, reader_of
+from raftkv_cli.commands.locks import find_named, find_stopping
 from raftkv_cli.options.parameter_types import DURATION, Number
 
 if TYPE_CHECKING:
@@ -33,10 +33,12 @@ REQUEST_TTL_S = 10
     raftkv hand-over scheduler
     raftkv hand-over gpus --token 4711 --timeout 5m
     raftkv hand-over scheduler --token 4711 --force
+    raftkv hand-over mail --item invoice-17 --force
     """,
 )
 @click.argument("name")
 @click.option("--token", type=Number(min=1), help="Only the holder with this token, as `raftkv describe` shows it.")
+@click.option("--item", help="Only the claim of this item of a queue: its item name, or the id with which it was put.")
 @click.option("--without-successor", is_flag=True, help="Stop the holder even if no other client waits.")
 @click.option("--timeout", type=DURATION, default="30s", show_default=True, help="Maximum wait for the holder's work to stop.")
 @click.option(
@@ -47,22 +49,38 @@ REQUEST_TTL_S = 10
 )
 @with_cli_context
 def hand_over(
-    cli: CliContext, /, *, name: str, token: int | None, without_successor: bool, timeout: float, force: bool = False
+    cli: CliContext,
+    /,
+    *,
+    name: str,
+    token: int | None,
+    item: str | None = None,
+    without_successor: bool,
+    timeout: float,
+    force: bool = False,
 ) -> None:
     """Make a leader or the holder of a lock stop its work and release.
 
     The next client starts only after that, and the holder keeps its other locks. A holder that does not react keeps this one, too,
     and the exit code is 1. Work that is still stopping then releases when it has left.
+
+    For a queue, --force with --token or --item ends the claim of a hung worker, so that another worker gets the item.
     """
     if cli.settings.write_out != "simple":
         raise click.UsageError("hand-over supports the format simple only")
 
-    async def request(client: Client) -> int:
-        summary, holder = _choose(name, await find_named(client, name), token)
+    from raftkv_cli import queues
+
+    async def request(client: Client) -> str:
+        found = await find_named(client, name)
+        if item is not None or _means_queue(found, token):
+            claim = await queues.end_claim(client, queues.the_queue(name, found), token=token, item=item, force=force)
+            return f"the claim with token {claim.token}"
+        summary, holder = _choose(name, found, token)
         if not summary.waiting and not without_successor:
             raise click.ClickException(f"no client waits for {name}; to stop its holder anyway, add --without-successor")
         if force:
-            await _evict(client, holder)
+            await _evict(client, holder, summary.keys_of(holder))
         elif not await _request(client, holder, timeout):
             state = "Its work may still be stopping, or it ignores the request, as clients of etcd do"
             if work := (await find_stopping(client, [holder])).get(holder.key):
@@ -72,11 +90,19 @@ def hand_over(
                 f"`raftkv describe {shlex.quote(name)}` shows its process. If it is stuck and its writes are fenced, "
                 f"add --token {holder.token} --force"
             )
-        return holder.token
+        return f"the hold with token {holder.token}"
 
     with cli.working_on("waiting for the holder"):
         ended = cli.call(request)
-    cli.write(f"{name}: the hold with token {ended} has ended\n".encode())
+    cli.write(f"{name}: {ended} has ended\n".encode())
+
+
+def _means_queue(found: Sequence[Summary], token: int | None) -> bool:
+    """A lock may have the name of a queue, and then has precedence."""
+    from raftkv.recipes.key_names import LOCK_KINDS, QUEUE
+
+    holders = (holder for summary in found if summary.kind in LOCK_KINDS for holder in summary.holders)
+    return any(summary.kind == QUEUE for summary in found) and all(token not in {None, holder.token} for holder in holders)
 
 
 def _choose(name: str, found: Sequence[Summary], token: int | None) -> tuple[Summary, Contender]:
@@ -92,12 +118,12 @@ def _choose(name: str, found: Sequence[Summary], token: int | None) -> tuple[Sum
     return chosen[0]
 
 
-async def _evict(client: Client, holder: Contender) -> None:
+async def _evict(client: Client, holder: Contender, keys: Sequence[bytes]) -> None:
     """Compares the token, because the client may have released meanwhile, and acquired again with the same key."""
     from raftkv.recipes.key_names import HAND_OVER
     from raftkv.recipes.requests import created_at, delete
 
-    await client.txn([created_at(holder.key, holder.token)], [delete(holder.key), delete(holder.key + HAND_OVER)])
+    await client.txn([created_at(holder.key, holder.token)], [*map(delete, keys), delete(holder.key + HAND_OVER)])
 
 
 async def _request(client: Client, holder: Contender, timeout_s: float) -> bool:
@@ -133,39 +159,15 @@ async def _request(client: Client, holder: Contender, timeout_s: float) -> bool:
 def requeue(cli: CliContext, /, *, name: str, ids: tuple[str, ...], every: bool) -> None:
     """Put dead letters back into their queue.
 
-    They return to their old positions, with a new count of attempts. `raftkv describe NAME` shows their ids. Prints their number.
+    They return to their old positions, with a new count of attempts. Prints their number.
+    An ID is an item name, or the id with which the item was put. `raftkv queue show NAME` shows both.
     """
     if cli.settings.write_out not in {"simple", "json"}:
         raise click.UsageError("requeue supports the formats simple and json")
     if every == bool(ids):
-        raise click.UsageError(f"give either --all or ids of dead letters, which `raftkv describe {shlex.quote(name)}` shows")
+        raise click.UsageError(f"give either --all or ids of dead letters, which `raftkv queue show {shlex.quote(name)}` shows")
+    from raftkv_cli import queues
+
     with cli.working_on("requeueing"):
-        moved = cli.call(lambda client: _requeue(client, name, ids))
+        moved = cli.call(lambda client: queues.requeue(client, name, ids))
     cli.write(b"%d\n" % moved)
-
-
-async def _requeue(client: Client, name: str, ids: Sequence[str]) -> int:
-    """Reads one value at a time, because all together may exceed a response. Without `ids`: all."""
-    from raftkv.recipes.key_names import queue_part_of
-    from raftkv.recipes.queue import Item
-
-    queue, folder = client.queue(name), name.encode() + b"/dead/"
-    dead = {each.key async for each in reader_of(client).keys(folder) if queue_part_of(each.key)}
-    if not dead:
-        _check_is_queue(name, await find_named(client, name))
-    if unknown := [each for each in ids if folder + each.encode() not in dead]:
-        raise click.ClickException(f"{name} has no dead letter {', '.join(unknown)}; nothing was put back")
-    moved = 0
-    for key in sorted({folder + each.encode() for each in ids} or dead):
-        if (letter := await client.get(key)) is not None:
-            moved += await queue.requeue(Item(key, letter.value, letter.mod_revision))
-    return moved
-
-
-def _check_is_queue(name: str, found: Sequence[Summary]) -> None:
-    from raftkv.recipes.key_names import QUEUE
-
-    if not found:
-        raise click.ClickException(f"{name} has no items and no workers; `raftkv locks` lists the names that are in use")
-    if all(summary.kind != QUEUE for summary in found):
-        raise click.ClickException(f"{name} is not a queue; `raftkv describe {shlex.quote(name)}` shows what it is")

@@ -124,7 +124,7 @@ def put(cli: CliContext, /, *, value: bytes | None, ignore_value: bool, ttl: int
     if ttl and (rest["lease"] or rest["ignore_lease"]):
         raise click.UsageError("--ttl grants a new lease, so it cannot be combined with --lease and --ignore-lease")
     if value is None and not ignore_value:
-        value = _value_from_stdin()
+        value = value_from_stdin()
     arguments = put_arguments(value=value, ignore_value=ignore_value, **rest)
 
     async def request(client: Client) -> rpc.PutResponse:
@@ -208,7 +208,8 @@ async def _streamed(client: Client, arguments: RangeArguments, max_staleness: fl
     return whole
 
 
-def _value_from_stdin() -> bytes:
+def value_from_stdin() -> bytes:
+    """Rejects an empty value, and does not wait for one at a terminal."""
     stdin = sys.stdin.buffer
     value = b"" if stdin.isatty() else stdin.read(MAX_VALUE_BYTES + 1)
     if len(value) > MAX_VALUE_BYTES:

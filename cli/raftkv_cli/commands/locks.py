@@ -88,14 +88,19 @@ def describe(cli: CliContext, /, *, name: str, limit: int) -> None:
 
 async def _describe(client: Client, name: str, limit: int) -> list[Description]:
     from raftkv.recipes import inventory
+
+    reader = reader_of(client)
+    return [await read_details(client, reader, each, limit) for each in await inventory.find_named(reader, name.encode())]
+
+
+async def read_details(client: Client, reader: Reader, summary: Summary, limit: int) -> Description:
+    """Reads the first `limit` clients, items and dead letters of a recipe."""
+    from raftkv.recipes import inventory
     from raftkv_cli.formats.lock import Description
 
-    reader, found = reader_of(client), []
-    for summary in await inventory.find_named(reader, name.encode()):
-        items = await inventory.read_items(reader, summary.name, limit) if summary.items or summary.dead else []
-        clients = await with_processes(client, await inventory.with_values(reader, summary, limit))
-        found.append(Description(summary, clients, items, await find_stopping(client, clients)))
-    return found
+    items = await inventory.read_items(reader, summary.name, limit) if summary.items or summary.dead else []
+    clients = await with_processes(client, await inventory.with_values(reader, summary, limit))
+    return Description(summary, clients, items, await find_stopping(client, clients))
 
 
 def reader_of(client: Client, *, one_revision: bool = True) -> Reader:

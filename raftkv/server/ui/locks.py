@@ -83,6 +83,9 @@ class LocksView:
         items = await read_items(reader, summary.name, MAX_ENTRIES) if summary.kind == QUEUE else []
         left = await self._leases.times_left([each.lease for each in clients[:MAX_TIMES]])
         entries = [{**_entry(each), "state": summary.state_of(each), "left": left.get(each.lease)} for each in clients]
+        if summary.slots is not None:
+            for entry, client in zip(entries, clients, strict=True):
+                entry["slots"] = summary.slots.text_of(client)
         await self._add_processes(entries)
         return {"lock": {**_row(recipe, summary), "entries": entries, "queue": [_item(each) for each in items]}}
 
@@ -118,7 +121,7 @@ class LocksView:
         return found
 
     def _search_work_queues(self) -> SlicedWork[KeyCounts]:
-        """Counts the items and dead letters of all queues."""
+        """Counts the items and dead letters of all queues, and finds the stored limits of semaphores."""
         found = KeyCounts()
         position = b""
         while keys := list(islice(self._replica.store.read_view().index.keys(position, None), SLICE_ROWS)):
@@ -167,6 +170,8 @@ def _row(recipe: Recipe, summary: Summary) -> Json:
         "waiting": summary.waiting,
         "holder": None,
     }
+    if summary.slots is not None:
+        row["slots"] = summary.slots.usage
     if summary.kind == QUEUE:
         row.update(items=summary.items, claims=len(holders), dead=summary.dead)
     elif holders and summary.kind in LOCK_KINDS:
@@ -188,4 +193,12 @@ def _entry(client: Contender) -> Json:
 
 def _item(item: QueueItem) -> Json:
     value = None if item.value is None else encoded(item.value[:PREVIEW_BYTES])
-    return {**item._asdict(), "key": encoded(item.key), "value": value}
+    return {
+        "key": encoded(item.key),
+        "id": item.name,
+        "state": item.state,
+        "priority": item.priority,
+        "attempts": item.attempts,
+        "value": value,
+        "error": None if item.failure is None else item.failure.error[:PREVIEW_BYTES],
+    }

@@ -38,7 +38,7 @@ export const locks = list({
     columns: [
       { title: "Name", head: true, kind: "wrap", sign: (one) => one.name, cell: (one) => h("a", { class: "mono name", dir: "auto", href: `#/lock?${new URLSearchParams({ name: toUrl(fromBase64(one.name)), family: one.family })}` }, title(one.title)) },
       { title: "Kind", sign: (one) => one.kind, cell: (one) => h("span", { class: "tag plain" }, one.kind) },
-      { title: "Held by", kind: "wrap", sign: (one) => JSON.stringify([{ ...one.holder, age: 0 }, one.held, one.items, one.claims, one.dead]), cell: holder },
+      { title: "Held by", kind: "wrap", sign: (one) => JSON.stringify([{ ...one.holder, age: 0 }, one.held, one.items, one.claims, one.dead, one.slots]), cell: holder },
       { title: "Process", kind: "wrap", sign: (one) => JSON.stringify(one.holder?.process ?? null), cell: (one) => processOf(one.holder) },
       { title: "Held for", kind: "number", cell: (one) => ageOf(one.holder) },
       { title: "Fencing token", kind: "number", cell: (one) => count(one.holder?.token) },
@@ -52,6 +52,7 @@ export const locks = list({
 
 function holder(one) {
   if (one.kind === "queue") return `${plural(one.items, "item")}, ${count(one.claims)} claimed${one.dead ? `, ${plural(one.dead, "dead letter")}` : ""}`;
+  if (one.kind === "semaphore") return `${plural(one.held, "client")}, slots: ${one.slots}`;
   if (one.kind === "party") return plural(one.held, "member");
   if (one.kind === "double barrier") return `${count(one.held)} inside`;
   if (!one.holder) return h("span", { class: "muted" }, "none");
@@ -67,6 +68,7 @@ function keyLink(encoded, text = show(fromBase64(encoded))) {
 const LOCK = { clients: "Clients", fences: true, figures: (one) => [["Held by", plural(one.held, "client")], ["Fencing token", count(one.holder?.token)], ["Waiting", count(one.waiting)]] };
 const KINDS = {
   election: { ...LOCK, clients: "Candidates", value: "Proposal" },
+  semaphore: { ...LOCK, value: "Label", slots: true, figures: (one) => [["Held by", plural(one.held, "client")], ["Slots", one.slots], ["Waiting", count(one.waiting)]] },
   party: { clients: "Members", value: "Data", figures: (one) => [["Members", count(one.held)]] },
   "double barrier": { clients: "Clients", figures: (one) => [["Inside", count(one.held)], ["Waiting", count(one.waiting)]] },
   queue: { clients: "Workers", figures: (one) => [["Items", count(one.items)], ["Claimed", count(one.claims)], ["Dead letters", count(one.dead)], ["Idle workers", count(one.waiting)]] },
@@ -91,6 +93,7 @@ function clientSection(kind) {
     columns: [
       kind.fences && { title: "Place", kind: "number", cell: (entry) => count(entry.at) },
       { title: "State", sign: (entry) => entry.state, cell: (entry) => tag(entry.state, entry.holds ? "good" : "") },
+      kind.slots && { title: "Slots", kind: "wrap", cell: (entry) => entry.slots },
       kind.value && { title: kind.value, kind: "wrap", sign: (entry) => entry.value, cell: valueOf },
       { title: "Key", head: true, kind: "wrap", sign: (entry) => entry.key, cell: (entry) => keyLink(entry.key) },
       kind.fences && { title: "Fencing token", kind: "number", cell: (entry) => count(entry.token) },
@@ -107,7 +110,8 @@ function itemSection(heading, { dead }) {
     { title: "Id", head: true, kind: "wrap", sign: (item) => item.id, cell: (item) => keyLink(item.key, item.id) },
     { title: "Value", kind: "wrap", sign: (item) => String(item.value), cell: valueOf },
     { title: "Priority", kind: "number", cell: (item) => count(item.priority) },
-    !dead && { title: "Attempts", kind: "number", cell: (item) => count(item.attempts) },
+    { title: "Attempts", kind: "number", cell: (item) => count(item.attempts) },
+    dead && { title: "Last error", kind: "wrap", sign: (item) => String(item.error), cell: (item) => (item.error ? name(item.error) : NOTHING) },
     !dead && { title: "State", sign: (item) => item.state, cell: (item) => tag(item.state, { claimed: "good", "retry later": "warn" }[item.state]) },
     !dead && { title: "Claimed by", kind: "wrap", sign: (item) => JSON.stringify(item.process ?? null), cell: processOf },
   ];
