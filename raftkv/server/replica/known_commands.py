@@ -34,6 +34,10 @@ class KnownCommands:
         voters = self._machine.membership.voters
         return is_quorum(sum([self.by(voter, command) for voter in voters]), voters)
 
+    def by_all(self, command: CommandType, *, is_in_log: bool) -> bool:
+        """Whether all members know a command. `is_in_log`: all have known it before, so a missing report is not awaited."""
+        return all(self.by(member, command) or (is_in_log and member not in self._newest) for member in self._machine.members)
+
     def by(self, member: int, command: CommandType) -> bool:
         """Whether one member knows a command. False while it is unreachable."""
         return bool(self._newest.get(member, 0) >= Command.DESCRIPTOR.fields_by_name[command.name].number)

@@ -21,7 +21,7 @@ from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.metadata import max_staleness_s, request_id
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.rpc.write_costs import Search, check_txn_cost, is_retry, measure_searches
-from raftkv.server.state.command import COMPACT, DELETE_RANGE, PUT, TXN, CommandType, body
+from raftkv.server.state.command import CLAIM, COMPACT, DELETE_RANGE, PUT, TXN, CommandType, body
 from raftkv.server.state.mvcc.checks import (
     MAX_VALUE_BYTES,
     check_compaction,
@@ -32,6 +32,7 @@ from raftkv.server.state.mvcc.checks import (
     is_read_only,
     is_serializable,
 )
+from raftkv.server.state.quotas.claims import claimed_item
 
 ROUND_TIMEOUT_S = 1.0
 """How long a read of bounded staleness waits for a ReadIndex round, beyond the measured latency."""
@@ -51,6 +52,7 @@ class KVService:
     def __init__(self, replica: Replica, quota: BackendQuota, limits: Limits, authorizer: Authorizer) -> None:
         self._replica = replica
         self._auth = replica.machine.auth
+        self._tenant_quotas = replica.machine.quotas
         self._authorizer = authorizer
         self._quota = quota
         self._limits = limits
@@ -109,14 +111,24 @@ class KVService:
 
     def txn(self, request: rpc.TxnRequest, call: Call) -> Awaitable[Any]:
         """Runs a transaction. One that only reads does not go through the log."""
+        command = TXN
         if not self._is_plain_txn(call.body):  # a plain one is valid, and writes
             check_txn(request, self._limits.max_txn_ops)
             if is_read_only(request):
                 return self._read_txn(request, call)
             if searches := self._check_cost(request, call):
                 return self._write_measured(request, searches, call)
+            if self._tenant_quotas.counting and self._is_claim_under_quota(request):
+                command = CLAIM
         self._quota.check_txn(request, len(call.body))
-        return self._write(TXN, call)
+        return self._write(command, call)
+
+    def _is_claim_under_quota(self, request: rpc.TxnRequest) -> bool:
+        """False until all members know the command for it."""
+        item, quotas = claimed_item(request), self._tenant_quotas
+        if not item or not quotas.limits_size(item):
+            return False
+        return self._replica.known_commands.by_all(CLAIM, is_in_log=quotas.has_claimed)
 
     def _check_cost(self, request: rpc.TxnRequest, call: Call) -> list[Search]:
         try:

@@ -113,6 +113,15 @@ TXN = _command(
     needs_space=contains_put,
     limited=True,
 )
+CLAIM = _command(
+    "claim",
+    KEYS,
+    lambda state, request: state.claim(request),
+    TXN.response,
+    writes=True,
+    needs_space=contains_put,
+    limited=True,
+)
 UPDATE = _command(
     "update",
     KEYS,

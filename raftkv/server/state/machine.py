@@ -35,7 +35,7 @@ from raftkv.errors import (
 )
 from raftkv.pb.command import Command, DropRecordedResponses, LimitRecordedResponses
 from raftkv.pb.raft import MembershipChange
-from raftkv.pb.rpc import Member, PutResponse, TxnResponse
+from raftkv.pb.rpc import Member, PutResponse, TxnRequest, TxnResponse
 from raftkv.server.encoding.command import CommandHead, parse_head, plain_put_after, plain_txn_after
 from raftkv.server.encoding.kv import PlainPut
 from raftkv.server.encoding.txn import PlainTxn
@@ -123,6 +123,10 @@ def read_snapshot_metadata(state: Reader) -> SnapshotMetadata:
     """Index, term and membership of the last entry that these tables contain."""
     index, term = decode_applied(state.get(Table.STATE, APPLIED_ROW))
     return SnapshotMetadata(index, term, decode_membership(state.get(Table.STATE, MEMBERSHIP_ROW)))
+
+
+def _txn_of(command: Command) -> TxnRequest:
+    return command.claim if command.HasField("claim") else command.txn
 
 
 class StateMachine(StateParts):
@@ -272,7 +276,7 @@ class StateMachine(StateParts):
             response, error = None, PermissionDeniedError()
         elif limit and isinstance(error, AnswerNotKeptError) and error.metadata and self._may_read_again(command):
             limit = min(limit, MAX_UPDATE_RESPONSE_BYTES)
-            response = yield from self.store.repeat_reads(command.txn, error.revision, limit, succeeded=error.succeeded)
+            response = yield from self.store.repeat_reads(_txn_of(command), error.revision, limit, succeeded=error.succeeded)
             error = error if response is None else None
         self.applied_index, self.applied_term = entry.index, entry.term
         return ApplyResult(response, error, (), command.proposer, command.proposal)
@@ -281,10 +285,10 @@ class StateMachine(StateParts):
         """A retry need not be the request that was authorized."""
         try:
             if self.auth.enabled:
-                self.auth.check(AuthInfo(command.user, command.auth_revision), command.txn)
+                self.auth.check(AuthInfo(command.user, command.auth_revision), _txn_of(command))
         except RequestError:
             return False
-        return command.HasField("txn")
+        return command.HasField("txn") or command.HasField("claim")
 
     def _execute(self, command: Command) -> Result | SlicedWork[Result]:
         name = command.WhichOneof("body")

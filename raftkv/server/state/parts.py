@@ -31,6 +31,7 @@ from raftkv.server.state.mvcc.checks import leases_of
 from raftkv.server.state.mvcc.response_data import ResponseData
 from raftkv.server.state.mvcc.sliced_work import begin
 from raftkv.server.state.quotas import TenantQuotas
+from raftkv.server.state.quotas.claims import claimed_item
 from raftkv.server.state.restoration import Restoration
 from raftkv.server.state.updates import UpdateApplier
 from raftkv.server.storage.engine import Table
@@ -109,6 +110,10 @@ class StateParts:
         if self.lessor.frozen and not self.lessor.frozen.isdisjoint(leases_of(request)):
             raise LeaseNotFoundError
         return self.store.txn(request, self.response_data)
+
+    def claim(self, request: TxnRequest) -> Result | SlicedWork[Result]:
+        self.quotas.admit_claim(claimed_item(request))
+        return self.txn(request)
 
     def apply_alarm(self, request: AlarmRequest) -> Result:
         return self._alarms.apply(request, self.store.revision), ()

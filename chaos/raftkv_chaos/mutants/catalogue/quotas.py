@@ -62,8 +62,8 @@ MUTANTS = (
         "the quota of a role applies to all users",
         TENANT_QUOTAS,
         "TenantQuotas._check",
-        "if quota.role and quota.role not in self.roles(self._requester):",
-        "if quota.role and self._auth.enabled and not self.roles(self._requester):",
+        "quota.role not in self.roles(self._requester)",
+        "self._auth.enabled and not self.roles(self._requester)",
         ROLES,
     ),
     _one(

@@ -38,7 +38,7 @@ NOT_LOADED = frozenset(
         *("Lessor.observer", "JobStore.observer", "Timers.observer", "LighthouseQuorums.observers"),
         *("MvccStore.operations", "TenantQuotas.refused"),  # metrics
         *("LeaseApplier.granted", "LeaseApplier.revoked", "LeaseApplier.expired"),  # metrics
-        *("StateMachine.entry_term", "TenantQuotas._requester"),  # set anew by each entry
+        *("StateMachine.entry_term", "TenantQuotas._requester", "TenantQuotas._claimed_item"),  # set anew by each entry
         "MvccStore._building_bytes",  # set by reads
         "MvccStore.needs_previous",  # set by watchers
         *("AuthStore._identities", "AuthStore._loaded"),  # what this process has seen since the last load

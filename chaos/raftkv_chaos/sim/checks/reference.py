@@ -53,7 +53,7 @@ def judge_api(cluster: SimCluster, exchanges: Sequence[Exchange]) -> Iterator[Vi
         request_id, body, before = command.request_id, command.WhichOneof("body") or "", keys.current()
         is_new = reference.requests.find(request_id.client, request_id.sequence) is None
         outcome = finish(reference.apply(entry))
-        if is_new and body in {"put", "delete_range", "txn"}:
+        if is_new and body in {"put", "delete_range", "txn", "claim"}:
             yield from keys.check(before, getattr(command, body), outcome.error or outcome.build_response())
         if outcome.error is None:
             for request, response in writes.pop((request_id.client, request_id.sequence), ()):

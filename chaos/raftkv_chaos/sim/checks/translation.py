@@ -194,6 +194,8 @@ class CommittedLogReader:
         match body:
             case "put" | "delete_range" | "txn":
                 yield _step({"put": "put", "delete_range": "delete", "txn": "txn"}[body], request)
+            case "claim":
+                yield _step("txn", request)
             case "compact":
                 yield "compact", {"revision": request.revision}
             case "lease_grant":

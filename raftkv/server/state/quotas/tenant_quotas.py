@@ -2,6 +2,8 @@
 
     STATE    "quota/" role's length u16, role, prefix    -> raftkv.v1.Quota
              "quota_use/" prefix                         -> bytes u64, keys u64     one for each prefix that has quotas
+             "quota_base/" as for "quota/"               -> bytes u64, keys u64     the usage before the first claim under it
+             "quota_claimed"                             -> nothing                 the log has had a `claim`
 
     usage[prefix] == the live keys under the prefix, and their size with their values, of all users
 
@@ -13,6 +15,10 @@ and each of their quotas may reject it.
 A quota with a role applies to users with the role, but its usage includes the keys of all users. Quotas limit the puts,
 transactions and updates of clients. What the cluster itself changes (the keys of jobs, the end of a lease) is counted and never
 rejected, because half of a decision cannot be applied.
+
+The claim of a queue's item (`claims`) may exceed the quotas that cover the item, so that workers can empty a full queue. A tenant
+could exchange each claim for another key without a net increase, and claim again. So claims have a limit too: CLAIM_FACTOR times
+the quota, or times the usage before the first claim if that is higher.
 """
 
 from collections import Counter
@@ -31,8 +37,12 @@ from raftkv.server.storage.overlay import Overlay
 
 MAX_QUOTAS: int = 1000
 """The annotation keeps the compiled build from inlining the value, which the simulator lowers."""
+CLAIM_FACTOR = 4
+"""An item, its claim and its count of undelivered claims are three keys. The last two are slightly larger than an empty item."""
 _QUOTA, _QUOTA_END = b"quota/", b"quota0"
 _USE, _USE_END = b"quota_use/", b"quota_use0"
+_BASE = b"quota_base/"
+_CLAIMED = b"quota_claimed"
 _numbers = Struct(">QQ")
 
 QuotaKey = tuple[bytes, str]
@@ -93,6 +103,8 @@ class TenantQuotas:
         """The number of changes that each quota has rejected since this process started. Not replicated."""
         self.counting = False
         """Whether there are quotas."""
+        self.has_claimed = False
+        """Whether a `claim` was ever applied, which shows that all members knew that command."""
         self.changed: Callable[[], None] = lambda: None
         """Called after every change of the quotas."""
         self._prefixes = PrefixSet()
@@ -101,6 +113,10 @@ class TenantQuotas:
         """The prefixes whose usage has changed since `record_usage`."""
         self._requester: str | None = None
         """See `set_requester`."""
+        self._claimed_item = b""
+        """See `admit_claim`."""
+        self._claim_bases: dict[QuotaKey, Usage] = {}
+        """The usage before the first claim since the quota was set, or since a writer that it does not limit has added keys or bytes."""
 
     def load(self) -> None:
         """Loads the quotas and their usage from the table."""
@@ -109,6 +125,9 @@ class TenantQuotas:
         uses = self._state.scan(Table.STATE, _USE, _USE_END)
         self.usage = {row[len(_USE) :]: Usage(*_numbers.unpack(value)) for row, value in uses}
         self._changed_usage = {}
+        self.has_claimed = self._state.get(Table.STATE, _CLAIMED) is not None
+        bases = {name: self._state.get(Table.STATE, _row(name, _BASE)) for name in self.quotas}
+        self._claim_bases = {name: Usage(*_numbers.unpack(row)) for name, row in bases.items() if row is not None}
         self._index_quotas()
 
     def record_usage(self) -> None:
@@ -135,6 +154,7 @@ class TenantQuotas:
             self.usage[quota.prefix] = Usage(size, keys)
             self._changed_usage[quota.prefix] = None
         self.quotas = {**self.quotas, name: quota}
+        self._drop_claim_base(name)
         self._state.put(Table.STATE, _row(name), quota.SerializeToString(deterministic=True))
         self._index_quotas()
         response = SetQuotaResponse()
@@ -148,6 +168,7 @@ class TenantQuotas:
             raise QuotaNotFoundError
         self.quotas = {known: quota for known, quota in self.quotas.items() if known != name}
         self.refused.pop(name, None)
+        self._drop_claim_base(name)
         self._state.delete(Table.STATE, _row(name))
         if all(prefix != request.prefix for prefix, _ in self.quotas):
             del self.usage[request.prefix]
@@ -175,6 +196,22 @@ class TenantQuotas:
         limits.
         """
         self._requester = user
+        self._claimed_item = b""
+
+    def admit_claim(self, item: bytes) -> None:
+        """Lets the changes until the next `set_requester` exceed the quotas that cover this item. Empty: none."""
+        self._claimed_item = item
+        if not self.has_claimed:
+            self.has_claimed = True
+            self._state.put(Table.STATE, _CLAIMED, b"")
+
+    def limits_size(self, key: bytes) -> bool:
+        """Returns whether a quota of keys or bytes covers the key, for any role."""
+        return any(
+            quota.HasField("max_keys") or quota.HasField("max_bytes")
+            for prefix in self._prefixes.prefixes_of(key)
+            for quota in self._quotas_by_prefix[prefix]
+        )
 
     def roles(self, user: str) -> Sequence[str]:
         """Returns the user's current roles; none while authentication is off."""
@@ -214,16 +251,33 @@ class TenantQuotas:
             self._add(prefix, more.bytes, more.keys)
 
     def _check(self, prefix: bytes, size: int, keys: int) -> None:
-        if self._requester is None or (size <= 0 and keys <= 0):
+        if size <= 0 and keys <= 0:
             return
         usage = self.usage[prefix]
         for quota in self._quotas_by_prefix[prefix]:
-            if quota.role and quota.role not in self.roles(self._requester):
+            if self._requester is None or (quota.role and quota.role not in self.roles(self._requester)):
+                self._drop_claim_base((prefix, quota.role))
+                continue
+            if self._claimed_item and self._claimed_item.startswith(prefix) and self._claim_fits(quota, usage, size, keys):
                 continue
             if keys > 0 and quota.HasField("max_keys") and usage.keys + keys > quota.max_keys:
                 raise self._rejection(quota, what="keys", limit=quota.max_keys, used=usage.keys, more=keys)
             if size > 0 and quota.HasField("max_bytes") and usage.bytes + size > quota.max_bytes:
                 raise self._rejection(quota, what="bytes", limit=quota.max_bytes, used=usage.bytes, more=size)
+
+    def _claim_fits(self, quota: Quota, usage: Usage, size: int, keys: int) -> bool:
+        name = (quota.prefix, quota.role)
+        base = self._claim_bases.get(name)
+        if base is None:
+            base = self._claim_bases[name] = Usage(usage.bytes, usage.keys)
+            self._state.put(Table.STATE, _row(name, _BASE), _numbers.pack(base.bytes, base.keys))
+        if quota.HasField("max_keys") and usage.keys + keys > CLAIM_FACTOR * max(quota.max_keys, base.keys):
+            return False
+        return not quota.HasField("max_bytes") or usage.bytes + size <= CLAIM_FACTOR * max(quota.max_bytes, base.bytes)
+
+    def _drop_claim_base(self, name: QuotaKey) -> None:
+        if self._claim_bases.pop(name, None) is not None:
+            self._state.delete(Table.STATE, _row(name, _BASE))
 
     def _rejection(self, quota: Quota, *, what: str, limit: int, used: int, more: int) -> QuotaExceededError:
         self.refused[quota.prefix, quota.role] += 1
@@ -262,7 +316,7 @@ class _PrefixTxnUsage:
         self._quotas.commit(self._growth.items())
 
 
-def _row(name: QuotaKey) -> bytes:
+def _row(name: QuotaKey, folder: bytes = _QUOTA) -> bytes:
     prefix, role = name
     encoded = role.encode()
-    return _QUOTA + len(encoded).to_bytes(2, "big") + encoded + prefix
+    return folder + len(encoded).to_bytes(2, "big") + encoded + prefix

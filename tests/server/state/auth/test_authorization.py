@@ -45,6 +45,7 @@ KEY_COMMANDS: dict[str, Any] = {
     "put": rpc.PutRequest(key=b"k"),
     "delete_range": rpc.DeleteRangeRequest(key=b"k"),
     "txn": rpc.TxnRequest(success=[rpc.RequestOp(request_put=rpc.PutRequest(key=b"k"))]),
+    "claim": rpc.TxnRequest(success=[rpc.RequestOp(request_put=rpc.PutRequest(key=b"k"))]),
     "update_2": update.UpdateRequest(changes=[update.Change(key=b"k")]),
     "update": update.UpdateRequest(changes=[update.Change(key=b"k")]),
 }
@@ -118,7 +119,7 @@ def test_alarms_do_not_bypass_permissions(name: str, alarms: str) -> None:
     assert machine.machine.auth.enabled
     if name == "auth_disable":
         machine.must(machine.as_(ROOT), **body)
-    elif alarms == "nospace" and name in {"put", "txn"}:
+    elif alarms == "nospace" and name in {"put", "txn", "claim"}:
         assert isinstance(machine.do(machine.as_("rw"), **body).error, NoSpaceError)
     elif alarms in {"corrupt", "both"}:
         assert isinstance(machine.do(machine.as_(ROOT), **body).error, CorruptClusterError)

@@ -1,0 +1,77 @@
+"""Workers empty a queue that is at its quota, on real members."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from raftkv.client import Client
+from raftkv.errors import QuotaExceededError
+from raftkv.testing import Cluster
+
+
+@pytest.fixture(scope="module")
+def endpoints():
+    with Cluster() as cluster:
+        yield cluster.endpoints
+
+
+async def full_queue(client, name, limit, **options):
+    """Returns the queue and its values."""
+    queue, values = client.queue(name, **options), []
+    await client.quota_set(f"{name}/", **({"max_bytes": 600} if limit == "bytes" else {"max_keys": 8}))
+    with suppress(QuotaExceededError):
+        while True:
+            values.append((await queue.put(str(len(values)))).value)
+    if limit == "lowered":
+        await client.quota_set(f"{name}/", max_keys=0, max_bytes=0)
+    return queue, values
+
+
+@pytest.mark.parametrize("limit", ["keys", "bytes", "lowered"])
+async def test_get_take_and_claim_empty_a_full_queue(endpoints, limit):
+    async with Client(endpoints) as client:
+        queue, values = await full_queue(client, limit, limit)
+        assert await queue.get(0) == values[0]
+        async with queue.take(0) as job:
+            assert job.value == values[1]
+        jobs = [await queue.claim(0) for _ in values[2:]]
+        assert [job.value for job in jobs] == values[2:]
+        with pytest.raises(QuotaExceededError):
+            await queue.put("more")
+        for job in jobs:
+            await job.done()
+        assert not (await client.range(f"{limit}/", prefix=True)).kvs
+
+
+async def test_waiting_workers_empty_a_full_queue_through_failures_pauses_and_dead_letters(endpoints):
+    async with Client(endpoints) as client:
+        queue, values = await full_queue(client, "failing", "lowered", max_attempts=2)
+        ended, empty = [], asyncio.Event()
+
+        async def work():
+            async with Client(endpoints) as own:
+                while True:
+                    job = await own.queue("failing", max_attempts=2).claim()
+                    await (job.failed() if job.attempt == 1 or int(job.value) % 2 else job.done())
+                    ended.append(job.value)
+                    if len(ended) == 2 * len(values):
+                        empty.set()
+
+        async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
+            workers = [tasks.create_task(work()) for _ in range(4)]
+            await empty.wait()
+            for worker in workers:
+                worker.cancel()
+        assert await queue.qsize() == 0
+        assert [letter.value for letter in await queue.dead_letters()] == values[1::2]
+
+
+async def test_a_quota_of_the_claims_alone_limits_them(endpoints):
+    async with Client(endpoints) as client:
+        queue = client.queue("narrow")
+        await queue.put_all(["a", "b"])
+        await client.quota_set("narrow/claims/", max_keys=1)
+        async with queue.take(0):
+            with pytest.raises(QuotaExceededError):
+                await queue.claim(0)
