@@ -26,6 +26,8 @@ LOOK_AHEAD = 8
 """The keys that a window has in addition to those that the last search has needed."""
 MARK_EVERY = 32
 """The number of claims between two marks."""
+REMEMBERED_QUEUES = 64
+"""For each client."""
 
 
 class Window(NamedTuple):
@@ -54,6 +56,14 @@ class Backlog:
         self._marks = [b""]
         self._last_mark = 0
         self._size = LOOK_AHEAD
+
+    def keep_in(self, backlogs: dict[str, Backlog], name: str) -> None:
+        """Makes it the newest of a client's backlogs, unless it knows no more than a new one."""
+        backlogs.pop(name, None)
+        if self.contended or len(self._marks) > 1 or self._size > LOOK_AHEAD:
+            backlogs[name] = self
+        if len(backlogs) > REMEMBERED_QUEUES:
+            del backlogs[next(iter(backlogs))]
 
     async def take_ticket(self, calls: UnaryKV, key: bytes, lease: int) -> int:
         """Returns the revision of the ticket; 0: a quota has no room for it. Idempotent."""

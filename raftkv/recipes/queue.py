@@ -37,8 +37,6 @@ from raftkv.recipes.waiters import Position, Waiters, changed, leave, within
 
 LETTERS_AT_ONCE = 16
 """Dead letters in one response, which must stay below its limit with the largest values."""
-REMEMBERED_QUEUES = 64
-"""A client keeps the `Backlog` of this many."""
 MAX_ID_BYTES = 256
 MAX_ERROR_CHARACTERS = 1000
 UNREPORTED = "the last attempt has ended without a report: its worker died, or lost or released its claim"
@@ -287,22 +285,19 @@ class Queue(Cancellable):
             await session.run(self.name, changed(self._store, self._keys.claims, prefix_end(self._keys.items), revision))
             check()
 
-    def _backlog(self) -> Backlog:
-        backlogs = self._sessions.backlogs
-        backlog = backlogs[self.name] = backlogs.pop(self.name) if self.name in backlogs else Backlog(self._keys)
-        if len(backlogs) > REMEMBERED_QUEUES:
-            del backlogs[next(iter(backlogs))]
-        return backlog
-
     async def _claim_first(self, session: Session, calls: UnaryKV) -> Job | None:
         """Claims the first available item; None: there is none."""
-        backlog = self._backlog()
-        while not backlog.contended:
-            if (item := await backlog.choose(calls)) is None:
-                return None
-            if (job := await self._claim_item(session, calls, item)) is not None:
-                return job
-        return await self._claim_with_ticket(session, calls, backlog)
+        backlogs = self._sessions.backlogs
+        backlog = backlogs.get(self.name) or Backlog(self._keys)
+        try:
+            while not backlog.contended:
+                if (item := await backlog.choose(calls)) is None:
+                    return None
+                if (job := await self._claim_item(session, calls, backlog, item)) is not None:
+                    return job
+            return await self._claim_with_ticket(session, calls, backlog)
+        finally:
+            backlog.keep_in(backlogs, self.name)
 
     async def _claim_with_ticket(self, session: Session, calls: UnaryKV, backlog: Backlog) -> Job | None:
         key = session.key(self._keys.tickets + b"t")  # without the letter, it would look like a lock
@@ -310,7 +305,7 @@ class Queue(Cancellable):
         try:
             ticket = await session.wait(self.name, taking)
             while (item := await backlog.choose(calls, ticket)) is not None:
-                if (job := await self._claim_item(session, calls, item, [delete(key)])) is not None:
+                if (job := await self._claim_item(session, calls, backlog, item, [delete(key)])) is not None:
                     return job
         except BaseException as error:
             await session.undo(delete_after(taking, session, key), error)
@@ -319,7 +314,7 @@ class Queue(Cancellable):
         return None
 
     async def _claim_item(
-        self, session: Session, calls: UnaryKV, item: kv.KeyValue, also: Sequence[rpc.RequestOp] = ()
+        self, session: Session, calls: UnaryKV, backlog: Backlog, item: kv.KeyValue, also: Sequence[rpc.RequestOp] = ()
     ) -> Job | None:
         """`item` has no value, because those of a whole window may exceed the limit of a response."""
         name = name_of(item.key)
@@ -332,7 +327,7 @@ class Queue(Cancellable):
         delivery = Delivery(self._sessions, session, item, self._keys, attempts)
         try:
             if not await delivery.claim(also):
-                self._backlog().contended = True
+                backlog.contended = True
                 return None
             if (claimed := await _read_item(calls, item.key, delivery.revision)) is not None:
                 delivery.item.value = claimed.value

@@ -16,6 +16,7 @@ from raftkv.client.recipe_methods import RecipeMethods, WaitingKV
 from raftkv.errors import NotHolderError
 from raftkv.recipes.delivery import Delivery
 from raftkv.recipes.held import Held
+from raftkv.recipes.semaphore import _Usage
 from raftkv.recipes.shared_locks import Callers
 from raftkv.recipes.tree_cache import TreeCache
 from raftkv.recipes.work import Block, Work
@@ -28,8 +29,8 @@ from raftkv_chaos.sim.programs.threaded import run_on_threads
 from tests.campaigns import campaign
 
 EXCUSED = {
-    "only the client calls it": {"Signal.set", "Signal.clear", "Signal.remove_callback", "Queue.make_dead_letter"},
-    "it only converts a value": {"Token.encode", "Token.decode"},
+    "only the client calls it": {"Signal.set", "Signal.clear", "Signal.remove_callback"},
+    "it only converts a value": {"Token.encode", "Token.decode", "Failure.encode", "Failure.decode"},
     "the method of Held does the same": {"Token.guard", "Token.verify", "RecipeMethods.verify"},
 }
 
@@ -82,9 +83,10 @@ def test_every_public_method_is_drawn_or_excused():
 def test_every_method_of_a_blocking_recipe_is_one_that_the_models_draw():
     """The same models run on threads. Only a stream has other methods there, which `Model.first_of` calls."""
     drawn = public_methods().difference(*EXCUSED.values())
+    modules = (".blocking_recipes", ".blocking_holds", ".blocking_semaphore", ".elector")
     for name in set(raftkv.client.__all__) - {"BlockingStream"}:
         kind = getattr(raftkv.client, name)
-        if name.startswith("Blocking") and kind.__module__.endswith((".blocking_recipes", ".blocking_holds", ".elector")):
+        if name.startswith("Blocking") and kind.__module__.endswith(modules):
             twin = getattr(raftkv.client, name.removeprefix("Blocking").replace("Acquirable", "Lock"))
             for method, _ in inspect.getmembers(kind, inspect.isroutine):
                 if not method.startswith("_") and method != "only":  # `leader_only` calls that
@@ -407,6 +409,11 @@ def finds(found_by, recipe):
 def test_seeds_find_a_breach_of_the_rule_for_keys(monkeypatch, plant, found_by, recipe):
     plant(monkeypatch)
     assert finds(found_by, recipe)
+
+
+def test_clients_that_choose_the_same_slot_are_found(monkeypatch):
+    monkeypatch.setattr(_Usage, "numbers_of_others", lambda *_, **__: set())
+    assert finds("shared slot", "semaphore")
 
 
 def test_a_cache_that_ignores_deletions_is_found(monkeypatch):

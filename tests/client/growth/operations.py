@@ -181,6 +181,14 @@ async def locks(client, name):
     await held.ended.wait()
 
 
+async def slots(client, name):
+    semaphore = client.semaphore(name, 1, count=2, label="job")
+    await semaphore.set_limit(2)
+    async with semaphore:
+        await semaphore.get_limit()
+    await semaphore.set_limit(None)
+
+
 async def failed_waits(client, name):
     semaphore = client.semaphore(name, 1)
     async with semaphore:
@@ -246,8 +254,13 @@ async def queues(client, name):
     async with queue.take():
         await queue.size()
         await queue.qsize()
-    await queue.put("b")
+    await queue.put_all(["b", "c", "d"], ids=["b", "c", "d"])
     await queue.get()
+    await queue.get()
+    await (await queue.claim()).failed()
+    (letter,) = await queue.dead_letters()
+    await queue.failure(letter)
+    await queue.remove(letter)
 
 
 async def barriers_and_counters(client, name):
@@ -330,5 +343,5 @@ async def disturbed_jobs(client, name):
 
 CALLS = [keys, maintenance, rejected_changes, users, quotas, plain_leases, barriers_and_counters]
 STREAMS = [held_leases, watches, caches, jobs, disturbed_jobs]
-HOLDS = [locks, failed_waits, shared_object, elections, parties, queues, double_barriers]
+HOLDS = [locks, slots, failed_waits, shared_object, elections, parties, queues, double_barriers]
 TABLE = [*CALLS, *STREAMS, *HOLDS]
