@@ -91,6 +91,7 @@ nav:
       - Watch keys for changes and cache them: applications/watches.md
       - "Leases: key TTL, expiry and keep-alive": applications/leases.md
       - Distributed queues, barriers and service discovery: applications/recipes.md
+      - Build a task scheduler with GPU slots: applications/task-scheduler.md
       - Command-line client (etcdctl compatible): applications/cli.md
       - Clients in Docker and behind load balancers: applications/containers.md
       - Embed a cluster in a Python program: training/embed-in-a-program.md

@@ -24,7 +24,7 @@ async def work(client: Client) -> None:
             async with queue.take(timeout=1) as job:
                 name = job.value.decode()
                 result = name.upper()  # the work
-                await job.txn(success=[Put(f"example/results/{name}", result)])
+                await job.done(success=[Put(f"example/results/{name}", result)])
                 print(f"{name} -> {result}", flush=True)
         except TimeoutError:
             return

@@ -72,7 +72,7 @@ def test_examples_of_the_guide_work(endpoint: str) -> None:
 
 
 @at_raftkv
-@pytest.mark.parametrize("name", ["leader-election", "leases", "locks", "periodic-jobs", "watches"])
+@pytest.mark.parametrize("name", ["leader-election", "leases", "locks", "periodic-jobs", "task-scheduler", "watches"])
 def test_each_example_runs_when_pasted_into_a_file(name: str, endpoint: str, tmp_path: Path) -> None:
     """The tests below run the programs that a page names, which do not end by themselves."""
     text = read(name, endpoint, tmp_path)

@@ -69,6 +69,7 @@ RUN_BY = {
     "job-api": "server/state/jobs/test_rendezvous_guide.py",
     "kube-apiserver": "kubernetes/test_documentation.py",
     **dict.fromkeys(("leader-election", "leases", "locks", "periodic-jobs", "watches"), "client/test_recipe_guides.py"),
+    "task-scheduler": "client/test_recipe_guides.py",
     "embed-in-a-program": "embed/test_member.py",
     "linearizability": "jepsen/test_guide.py",
     "production": "deploy/test_production.py",
