@@ -5,6 +5,12 @@ release ignored      `release` of the object does not end the hold that it is me
 release accepted     `release` of a caller without a hold does not raise NotHolderError, although another has one
 stalled              a call waits, although all holders and waiting callers would fit
 late wake-up         the key of a waiting call has its turn, and its hold does not begin
+
+A semaphore has three more:
+
+shared slot          two holders are at work with the same number
+wrong slots          a hold has not as many numbers as it has requested, or one that is not below the limit
+two limits           holders with different limits are at work, although no limit was stored
 """
 
 from collections.abc import Mapping, Sequence
@@ -14,8 +20,9 @@ from itertools import takewhile
 from math import inf
 from typing import Any, ClassVar
 
-from raftkv.errors import HeldAlreadyError, LostError, NotAcquiredError, NotHolderError
+from raftkv.errors import HeldAlreadyError, LimitConflictError, LimitTooLowError, LostError, NotAcquiredError, NotHolderError
 from raftkv.recipes.key_names import HAND_OVER
+from raftkv.recipes.slot_keys import first_keys, holder_of, limit_key
 from raftkv_chaos.sim.programs.holds import CLEAN_UPS_S, SLOW_WORK_S, STOP_TIMEOUTS_S, WHOSE, Hold, HoldModel
 from raftkv_chaos.sim.programs.model import TIMEOUTS_S, Errors, Task, Work, action
 from raftkv_chaos.sim.programs.program import TTL_S, Steps
@@ -35,6 +42,7 @@ class Attempt:
     failed_at: float = inf
     waits: bool = True
     """False if it competes only at times, as an elector does."""
+    count: int = 1
 
     @property
     def ended_at(self) -> float:
@@ -68,7 +76,15 @@ class LockModel(HoldModel):
         return len(sources) <= 1
 
     def may_work_together(self, holds: list[Hold]) -> bool:
-        return self.fit([hold.source for hold in holds])
+        return self.fit(self.places(holds))
+
+    def places(self, holds: list[Hold]) -> list[Any]:
+        """Returns the argument of `fit`: the object of each hold, once for each of its slots."""
+        return [hold.source for hold in holds]
+
+    def is_full(self, holds: list[Hold], source: Any) -> bool:
+        """Whether these holds certainly leave no room for one through `source`."""
+        return not self.fit([*self.places(holds), source])
 
     def waiting(self) -> list[Attempt]:
         """Returns the attempts in progress."""
@@ -85,22 +101,23 @@ class LockModel(HoldModel):
         return line[:1]
 
     async def stalled(self, judge: Task) -> str:
-        holders = [hold.source for hold in self.holds if hold.ended_at == inf]
-        if (waiting := self.waiting()) and all(self.fit([*holders, each.source]) for each in waiting):
+        holders = self.places([hold for hold in self.holds if hold.ended_at == inf])
+        if (waiting := self.waiting()) and all(self.fit(holders + [each.source] * each.count) for each in waiting):
             return f"{waiting[0].task.name} waits for a free place, after {len(self.holds)} holds"
         return await super().stalled(judge)
 
-    async def _attempt(self, task: Task, acquire: Work) -> Hold:
-        attempt = Attempt(task, self.acquirable(task), began=self.runtime.now())
+    async def _attempt(self, task: Task, acquire: Work, *, source: Any = None, count: int = 1, raises: Errors = ()) -> Hold:
+        attempt = Attempt(task, source or self.acquirable(task), began=self.runtime.now(), count=count)
         self.attempts.append(attempt)
-        raises: Errors = (TimeoutError, NotAcquiredError)
+        raises += (TimeoutError, NotAcquiredError)
         if any(hold.task is task and hold.ended_at == inf for hold in self.holds) or self.program.faults:
             raises += (HeldAlreadyError,)
         try:
             held = await acquire(raises=raises + self.losses)
         except BaseException as error:
             attempt.failed_at = self.runtime.now()
-            rivals = [each.source for each in self.attempts if each.ended_at + self.runtime.settle_s >= attempt.began]
+            recent = [each for each in self.attempts if each.ended_at + self.runtime.settle_s >= attempt.began]
+            rivals = [each.source for each in recent for _ in range(each.count)]
             if isinstance(error, NotAcquiredError) and not self.disturbed and self.fit(rivals):
                 self.report("free place refused", f"{task.name} gets {error!r} as one of {len(rivals)} callers")
             raise
@@ -195,26 +212,124 @@ class LockModel(HoldModel):
     async def inspect(self, task: Task, method: str) -> None:
         before = [hold for hold in self.holds if self.is_live(hold)]
         result = await self.call(task, self.acquirable(task), method)
-        holders = [hold.source for hold in before if self.is_live(hold) and not hold.may_end]
-        if self.calm and not result and not self.fit([*holders, self.acquirable(task)]):
+        holds = [hold for hold in before if self.is_live(hold) and not hold.may_end]
+        if self.calm and not result and self.is_full(holds, self.acquirable(task)):
             self.report("wrong result", f"{method}() is {result!r} while all places are taken")
 
 
 class SemaphoreModel(LockModel):
-    """`Client.semaphore`."""
+    """`Client.semaphore`. While the limit is uncertain, the rules of safety use the highest so far, and the others the lowest."""
 
     OPTIONS: ClassVar[Mapping[str, Sequence[Any]]] = {
-        "limit": (1, 2, 2, 3, 8),
+        "limit": (1, 2, 2, 3, 4, 8),
+        "count": (1, 1, 1, 2),
+        "label": ("", "worker"),
         "blocking": (True, True, False),
+        "delay": (0, 0, 0, 1),
         "stop_timeout": STOP_TIMEOUTS_S,
     }
 
+    @cached_property
+    def limits(self) -> set[int]:
+        """All that a call has passed or stored."""
+        return {self.program.options["limit"]}
+
+    @cached_property
+    def other_limits(self) -> dict[Any, int]:
+        """The objects with another limit than that of the program."""
+        return {}
+
+    @cached_property
+    def stored(self) -> list[int | None]:
+        """The arguments of `set_limit` so far."""
+        return []
+
+    def passed_limit(self, source: Any) -> int:
+        """Returns the argument with which an object was made."""
+        return self.other_limits.get(source, self.program.options["limit"])
+
+    def certain_limit(self, source: Any, since: float) -> int | None:
+        """Returns the limit that has applied to an object from `since` until now; None: it is uncertain."""
+        calls = self.calls_of("set_limit")
+        if not calls:
+            return self.passed_limit(source)
+        is_last = all(each.ended < calls[-1].began for each in calls[:-1])
+        if is_last and all(each.returned and each.ended < since for each in calls):
+            return self.stored[-1] or self.passed_limit(source)
+        return None
+
     def have_turn(self, line: list[Any]) -> list[Any]:
-        waiting = [each for each in line if b"/line/" in each.key]
-        return waiting[:1] if len(line) - len(waiting) < self.program.options["limit"] else []
+        """A client whose count exceeds the limit has its turn, too: to fail."""
+        clients = [(each, holder) for each in first_keys(line) if (holder := holder_of(each.value))]
+        stored = next((int(each.value) for each in line if each.key == limit_key(self.name.encode())), None)
+        used = sum(len(holder.slots) for _, holder in clients)
+        for each, holder in clients:
+            if not holder.slots:
+                limit = stored or holder.limit
+                return [each] if used + holder.size <= limit or holder.size > limit else []
+        return []
 
     def fit(self, sources: list[Any]) -> bool:
-        return len(sources) <= int(self.program.options["limit"])
+        return len(sources) <= min(self.limits)
+
+    def places(self, holds: list[Hold]) -> list[Any]:
+        return [hold.source for hold in holds for _ in hold.held.slots]
+
+    def is_full(self, holds: list[Hold], source: Any) -> bool:  # noqa: ARG002 (all objects are alike)
+        return len(self.places(holds)) >= max(self.limits)
+
+    def may_work_together(self, holds: list[Hold]) -> bool:
+        slots = [slot for hold in holds for slot in hold.held.slots]
+        if len(set(slots)) < len(slots):
+            self.report("shared slot", " and ".join(f"{hold.task.name} has {hold.held.slots}" for hold in holds))
+        if not self.stored and len(passed := {self.passed_limit(hold.source) for hold in holds}) > 1:
+            self.report("two limits", f"holders have passed {sorted(passed)}")
+        return len(slots) <= max(self.limits)
+
+    def may_stay(self, key: bytes) -> bool:
+        return key == limit_key(self.name.encode()) or super().may_stay(key)
+
+    async def _attempt(self, task: Task, acquire: Work, *, source: Any = None, count: int = 0, raises: Errors = ()) -> Hold:
+        began, count = self.runtime.now(), count or self.program.options.get("count", 1)
+        try:
+            hold = await super()._attempt(
+                task, acquire, source=source, count=count, raises=(*raises, LimitConflictError, LimitTooLowError)
+            )
+        except (LimitConflictError, LimitTooLowError) as error:
+            if not (self.other_limits if isinstance(error, LimitConflictError) else count > min(self.limits)):
+                self.report("unexpected error", f"{task.name} gets {error!r}")
+            raise
+        limit = self.certain_limit(hold.source, began) or max(self.limits)
+        if len(hold.held.slots) != count or not set(hold.held.slots) <= set(range(limit)):
+            self.report("wrong slots", f"{task.name} has requested {count} of {limit} slots, and has {hold.held.slots}")
+        return hold
+
+    # --- actions
+
+    @action(3, count=(1, 2, 2, 3), label=(None, "job"), blocking=(None, False), timeout=TIMEOUTS_S, wait_for=WAIT_FOR_S)
+    async def acquire_slots(self, task: Task, count: int, **options: Any) -> None:
+        await self._attempt(task, partial(self.call, task, task.recipe, "acquire", count=count, **options), count=count)
+
+    @action(0.3, more=(1, 4), timeout=TIMEOUTS_S)
+    async def acquire_with_other_limit(self, task: Task, more: int, **options: Any) -> None:
+        limit = self.program.options["limit"] + more
+        source = self.runtime.client(task.process).semaphore(self.name, ttl=TTL_S, **{**self.program.options, "limit": limit})
+        self.other_limits[source] = limit
+        self.limits.add(limit)
+        await self._attempt(task, partial(self.call, task, source, "acquire", **options), source=source)
+
+    @action(limit=(None, 1, 2, 3, 8))
+    async def set_limit(self, task: Task, limit: int | None) -> None:
+        self.stored.append(limit)
+        self.limits.add(limit or self.program.options["limit"])
+        await self.call(task, task.recipe, "set_limit", limit)
+
+    @action(0.5)
+    async def get_limit(self, task: Task) -> None:
+        began = self.runtime.now()
+        limit = await self.call(task, task.recipe, "get_limit")
+        if self.certain_limit(task.recipe, began) not in {None, limit}:
+            self.report("wrong result", f"get_limit() is {limit} after {self.stored} were stored")
 
 
 class DerivedLockModel(LockModel):
