@@ -34,7 +34,7 @@ from raftkv.recipes.requests import changed_at, created_at, delete, found, get, 
 from raftkv.recipes.session import Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.signal import call_back
-from raftkv.recipes.slot_keys import HELD, LINE, Holder, first_keys, holder_of, limit_key, limit_of
+from raftkv.recipes.slot_keys import HELD, LINE, Holder, holder_of, limit_key, limit_of
 from raftkv.recipes.waiters import (
     FRONT,
     EnterResult,
@@ -161,7 +161,7 @@ class Semaphore(Acquirable[HeldSlots]):
 
     async def _read_contenders(self) -> list[kv.KeyValue]:
         usage = await self._keys.read(self._sessions.calls, line_before=arguments.MAX_INT64)
-        return [each.key_value for each in usage.holds + usage.ahead]
+        return [each for each, _ in usage.holds + usage.ahead]
 
     async def _acquire(
         self, session: Session, *, blocking: bool, waiting_for: WaitingFor, holder: Holder | None = None
@@ -201,16 +201,13 @@ class _Keys(NamedTuple):
         return _Usage(self, response.header.revision, *(each.response_range.kvs for each in response.responses))
 
 
-class _Client(NamedTuple):
-    """A hold or a waiting client."""
-
-    key_value: kv.KeyValue
-    holder: Holder | None
-    """None for 0.9."""
+type _Client = tuple[kv.KeyValue, Holder | None]
+"""The first key of a hold or a waiting client, and its value; None for 0.9."""
 
 
 def _clients(folder: bytes, keys: Iterable[kv.KeyValue]) -> list[_Client]:
-    return [_Client(each, holder_of(each.value)) for each in first_keys(Waiters(folder).members(keys))]
+    members = Waiters(folder).members(keys)
+    return [(each, holder) for each in members if (holder := holder_of(each.value)) is None or holder.first]
 
 
 def _size(clients: Iterable[_Client]) -> int:
@@ -223,7 +220,7 @@ class _Usage:
     def __init__(self, keys: _Keys, revision: int, held: Sequence[kv.KeyValue], ahead: Sequence[kv.KeyValue] = ()) -> None:
         self.revision = revision
         self.holds = _clients(keys.held, held)
-        self.ahead = sorted(_clients(keys.line, ahead), key=lambda each: each.key_value.create_revision)
+        self.ahead = sorted(_clients(keys.line, ahead), key=lambda client: client[0].create_revision)
         stored = next((each for each in held if each.key == keys.limit), None)
         self.stored_limit = None if stored is None else limit_of(stored.value)
         self.limit_revision = 0 if stored is None else stored.mod_revision
@@ -314,7 +311,7 @@ class _Acquisition:
                 raise NotAcquiredError(self._name)
             else:
                 self._outlast_outages()
-                call_back(waiting_for, usage.holds[0].key_value.key)
+                call_back(waiting_for, usage.holds[0][0].key)
                 await changed(self._session.store, keys.held, prefix_end(keys.held), usage.revision)
             usage = await keys.read(self._calls, line_before=line_before)
 
@@ -362,7 +359,7 @@ class _Acquisition:
         key, read = self._held_keys[0], get(under(self._keys.held))
         usage = await self._keys.read(self._calls)
         while True:
-            own, holder = next((each for each in usage.holds if each.key_value.key == key), (None, None))
+            own, holder = next(((each, holder) for each, holder in usage.holds if each.key == key), (None, None))
             if own is None or holder is None:
                 raise LostError(self._name, _DELETED)
             if usage.numbers_of_others(key, written_before=own.mod_revision).isdisjoint(holder.slots):
