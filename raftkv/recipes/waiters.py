@@ -145,7 +145,8 @@ async def enter(
     `also_write` is executed with the put, after the reads.
     """
     reads = [get(each) for each in (waiters.oldest(front), also_read) if each is not None]
-    request = txn([created_at(key, 0)], [put(key, value, lease), *reads, *also_write], [get(one(key)), *reads])
+    request = txn([created_at(key, 0)], [put(key, value, lease), *reads], [get(one(key)), *reads])
+    request.success.extend(also_write)
     response = await store.txn(request)
     oldest = found(response, 1)
     if response.succeeded:
