@@ -3,8 +3,9 @@
 import asyncio
 import os
 from abc import ABC, abstractmethod
+from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Hashable
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from math import inf
 from operator import attrgetter
 from types import TracebackType
@@ -14,12 +15,15 @@ from raftkv.clock import suspended_s
 from raftkv.errors import ClientClosedError, InheritedError, LostError, RaftKVError, RequestTooLargeError
 from raftkv.recipes import arguments
 from raftkv.recipes.held import describe
-from raftkv.recipes.seats import LOG, Joining, Member, Seat, Seats
+from raftkv.recipes.protocol import OpenWatch
+from raftkv.recipes.seats import LOG, Joining, Member, Roster, Seat, Seats
 from raftkv.recipes.signal import keep_inherited
-from raftkv.recipes.states import Diff
+from raftkv.recipes.states import Diff, take_diff
 from raftkv.recipes.trouble import Trouble
 from raftkv.recipes.waiters import withdraw
 
+PROGRESS_WAIT_IN_TTLS = 1 / 24
+"""How long an observer waits for a progress notification. A full read must still fit before it is stale."""
 _KEY = attrgetter("key")
 
 
@@ -156,7 +160,8 @@ class Registration(_Repeating):
 class PartyObserver(_Repeating):
     """The last known members of a party, from `open` to `close`, or during an `async with` block; see `Party.observer`.
 
-    A silent watch does not show that the cluster is reachable, so the observer also reads the members every third of the TTL.
+    A silent watch does not show that the cluster is reachable, so the observer reads the revision every third of the TTL. If its
+    watch does not prove to have reached that revision, as on etcd after any other write, it reads all members again.
     """
 
     _FAILED = "the list of members is stale"
@@ -165,7 +170,10 @@ class PartyObserver(_Repeating):
     def __init__(self, name: str, seats: Seats, ttl: float) -> None:
         super().__init__(name)
         self._seats, self._ttl = seats, ttl
+        self._roster = Roster()
         self._members: list[Member] = []
+        """For other threads. It is replaced, never changed."""
+        self._watch: OpenWatch | None = None
         self._confirmed_at = -inf
         self._changed: asyncio.Future[None]
 
@@ -175,9 +183,12 @@ class PartyObserver(_Repeating):
     @property
     def members(self) -> list[Member]:
         """The members, the oldest first. Makes no call; for any thread. Raises InheritedError in a forked child before `open`."""
+        self._check_process()
+        return self._members.copy()
+
+    def _check_process(self) -> None:
         if self._task is not None and self._process != os.getpid():
             raise InheritedError("the observer")
-        return self._members.copy()
 
     @property
     def stale(self) -> bool:
@@ -192,6 +203,7 @@ class PartyObserver(_Repeating):
         members = await self._seats.members()
         self._start()
         self._changed = asyncio.get_running_loop().create_future()
+        self._roster.replace(members)
         self._confirm(members, sent_at)
         self._trouble.end()
 
@@ -209,20 +221,24 @@ class PartyObserver(_Repeating):
                 expires. Seats with one identity count as one member, which is the youngest of them, and is removed only with the
                 last. None: each seat is a member.
         """
-        identify = identity or _KEY
         task = self._task
         if task is None:
             raise RuntimeError("the observer is not open: use it in its `with` block")
-        seen: dict[Hashable, Member] | None = None
-        while True:
-            current = {identify(member): member for member in self.members}
-            if current != seen:
-                yield _diff(seen or {}, current)
-                seen = current
-            elif task.done():
-                return
-            else:
-                await asyncio.wait([self._changed, task], return_when=asyncio.FIRST_COMPLETED)
+        identities = None if identity is None else _Identities(identity)
+        is_first = True
+        with self._roster.readers.reading(self._roster.members) as unread:
+            while True:
+                self._check_process()
+                diff = take_diff(unread, self._roster.members)
+                if identities is not None:
+                    diff = identities.apply(diff)
+                if is_first or any(diff):
+                    is_first = False
+                    yield diff
+                elif task.done():
+                    return
+                else:
+                    await asyncio.wait([self._changed, task], return_when=asyncio.FIRST_COMPLETED)
 
     async def __aenter__(self) -> Self:
         await self.open()
@@ -238,13 +254,76 @@ class PartyObserver(_Repeating):
         self._changed = asyncio.get_running_loop().create_future()
 
     async def _step(self) -> None:
-        sent_at = _now()
-        async with aclosing(self._seats.watch(created=lambda _: self._trouble.end())) as lists:
+        sent_at, self._watch = _now(), None
+        async with aclosing(self._seats.watch(self._roster, self._on_created)) as lists:
             self._confirm(await anext(lists), sent_at)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(sent_at + self._ttl / 3 - _now()):
-                    async for members in lists:
-                        self._take(members)
+            tasks = [asyncio.get_running_loop().create_task(work) for work in (self._follow(lists), self._keep_confirming())]
+            try:
+                await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                for task in tasks:
+                    task.cancel()
+                ends = await asyncio.gather(*tasks, return_exceptions=True)
+        for end in ends:
+            if isinstance(end, Exception):
+                raise end
+
+    async def _follow(self, lists: AsyncGenerator[list[Member]]) -> None:
+        async for members in lists:
+            self._take(members)
+
+    def _on_created(self, watch: OpenWatch) -> None:
+        self._watch = watch
+        watch.report(resumed=bool, progressed=self._on_progress)
+        self._trouble.end()
+
+    def _on_progress(self, revision: int) -> None:
+        self._roster.revision = max(self._roster.revision, revision)
+
+    async def _keep_confirming(self) -> None:
+        """Returns when all members must be read again."""
+        while True:
+            await asyncio.sleep(self._confirmed_at + self._ttl / 3 - _now())
+            sent_at, watch, shown = _now(), self._watch, self._roster.revision
+            if watch is None or not watch.live:
+                return
+            header = await self._seats.header()
+            if header.cluster_id != watch.cluster_id or header.revision < shown:  # another history
+                return
+            if self._roster.revision < header.revision and watch.request_progress():
+                await asyncio.sleep(self._ttl * PROGRESS_WAIT_IN_TTLS)
+            if self._roster.revision < header.revision or not watch.live:
+                return
+            self._confirmed_at = sent_at
+
+
+class _Identities:
+    """The seats that one reader of `diffs` has seen, grouped by their identity."""
+
+    def __init__(self, identify: Callable[[Member], Hashable]) -> None:
+        self._identify = identify
+        self._by_key: dict[bytes, Hashable] = {}
+        self._seats: defaultdict[Hashable, Roster] = defaultdict(Roster)
+
+    def apply(self, seats: Diff[Member]) -> Diff[Member]:
+        """Turns the changes of seats into those of the youngest seat of each identity."""
+        gone = {seat.key: self._by_key.pop(seat.key) for seat in seats.changed + seats.removed}
+        new = {seat: self._identify(seat) for seat in sorted(seats.added + seats.changed, key=attrgetter("token"))}
+        self._by_key.update((seat.key, identity) for seat, identity in new.items())
+        touched = [*gone.values(), *new.values()]
+        before = self._youngest(touched)
+        for key, identity in gone.items():
+            if key not in self._by_key or self._by_key[key] != identity:
+                self._seats[identity].set(key, None)
+        for seat, identity in new.items():
+            self._seats[identity].set(seat.key, seat)
+        after = self._youngest(touched)
+        for identity in before.keys() - after.keys():
+            del self._seats[identity]
+        return _diff(before, after)
+
+    def _youngest(self, identities: list[Hashable]) -> dict[Hashable, Member]:
+        return {each: seat for each in identities if (seat := self._seats[each].youngest) is not None}
 
 
 def _diff(before: dict[Hashable, Member], after: dict[Hashable, Member]) -> Diff[Member]:

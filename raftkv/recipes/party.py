@@ -8,7 +8,7 @@ from raftkv.recipes.arguments import DEFAULT_TTL_S
 from raftkv.recipes.discovery import PartyObserver, Registration
 from raftkv.recipes.health import Healthy
 from raftkv.recipes.held import describe
-from raftkv.recipes.seats import Joining, Member, Seat, Seats
+from raftkv.recipes.seats import Joining, Member, Roster, Seat, Seats
 from raftkv.recipes.sessions import Sessions
 
 __all__ = ["Joining", "Member", "Party", "Seat"]
@@ -57,6 +57,6 @@ class Party:
 
     async def watch(self) -> AsyncGenerator[list[Member]]:
         """Yields the current members, and those after each change, the oldest first. Close it after use (`contextlib.aclosing`)."""
-        async with aclosing(self._seats.watch()) as lists:
+        async with aclosing(self._seats.watch(Roster())) as lists:
             async for members in lists:
                 yield members

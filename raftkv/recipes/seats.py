@@ -5,6 +5,7 @@ name/<lease>-seat    the key of a member. Earlier versions used `name/<lease>`, 
 
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing
+from operator import attrgetter
 from typing import NamedTuple
 
 from raftkv.errors import CompactedError
@@ -19,9 +20,11 @@ from raftkv.recipes.protocol import WatchCreated
 from raftkv.recipes.requests import created_at, get, one, prefix_end, put, txn, under
 from raftkv.recipes.session import Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
+from raftkv.recipes.states import Readers
 from raftkv.recipes.waiters import Position, WaitingFor, after_lease
 
 LOG = ClientLogger("party", quiet=False)
+_AGE = attrgetter("token", "key")
 
 
 class Member(NamedTuple):
@@ -84,6 +87,41 @@ class Joining(Acquirable[Seat]):
         return Position(key, response.responses[0].response_range.kvs[0].create_revision)
 
 
+class Roster:
+    """Members by key, the oldest first. A change takes constant time, unless it adds a member that is not the youngest."""
+
+    def __init__(self) -> None:
+        self.members: dict[bytes, Member] = {}
+        self.revision = 0
+        """The members show all changes up to this one."""
+        self.readers: Readers[Member] = Readers()
+
+    @property
+    def youngest(self) -> Member | None:
+        """None: there is no member."""
+        return next(reversed(self.members.values()), None)
+
+    def replace(self, members: Iterable[Member]) -> None:
+        """Replaces all members."""
+        before, self.members = self.members, _oldest_first(members)
+        self.readers.replaced(before, self.members)
+
+    def set(self, key: bytes, member: Member | None) -> bool:
+        """Adds or changes a member; None removes it. Returns whether there was or is one."""
+        before = self.members.get(key)
+        self.readers.changed(key, before, member)
+        if member is None:
+            return self.members.pop(key, None) is not None
+        if before is not None and before.token == member.token:
+            self.members[key] = member
+            return True
+        self.members.pop(key, None)
+        youngest, self.members[key] = self.youngest, member
+        if youngest is not None and _AGE(youngest) > _AGE(member):
+            self.members = _oldest_first(self.members.values())
+        return True
+
+
 class Seats:
     """Reads the members of a party."""
 
@@ -93,43 +131,50 @@ class Seats:
 
     async def members(self) -> list[Member]:
         """The current members, the oldest first."""
-        return _members(filter(self._is_seat, (await self._sessions.calls.range(under(self._prefix))).kvs))
+        return sorted(self._members_in(await self._sessions.calls.range(under(self._prefix))), key=_AGE)
 
-    async def watch(self, created: WatchCreated | None = None) -> AsyncGenerator[list[Member]]:
-        """Yields the current members, and those after each change, the oldest first. Close it after use (`contextlib.aclosing`)."""
+    async def header(self) -> rpc.ResponseHeader:
+        """The header of a read that needs the same permission as `members`, and returns no keys."""
+        request = rpc.RangeRequest(key=self._prefix, range_end=prefix_end(self._prefix), count_only=True)
+        return (await self._sessions.calls.range(request)).header
+
+    async def watch(self, roster: Roster, created: WatchCreated | None = None) -> AsyncGenerator[list[Member]]:
+        """Keeps `roster` current. Yields its members after a read and after each change. Close it after use (`contextlib.aclosing`)."""
         calls = self._sessions.calls
         while True:
             response = await calls.range(under(self._prefix))
             calls = self._sessions.store  # continues while the cluster is unreachable
-            present = {each.key: each for each in response.kvs if self._is_seat(each)}
-            yield _members(present.values())
+            roster.replace(self._members_in(response))
+            roster.revision = response.header.revision
+            yield list(roster.members.values())
             request = rpc.WatchCreateRequest(
                 key=self._prefix, range_end=prefix_end(self._prefix), start_revision=response.header.revision + 1
             )
             try:
                 async with aclosing(self._sessions.store.watch(request, created=created)) as changes:
                     async for change in changes:
-                        if self._apply(present, change):
-                            yield _members(present.values())
+                        if self._apply(roster, change):
+                            yield list(roster.members.values())
             except CompactedError:
                 continue
 
-    def _is_seat(self, key_value: kv.KeyValue) -> bool:
-        rest = after_lease(self._prefix, key_value)
-        return rest == b"" or (rest is not None and rest.startswith(b"-") and b"/" not in rest)
+    def _members_in(self, response: rpc.RangeResponse) -> Iterable[Member]:
+        return filter(None, map(self._member, response.kvs))
 
-    def _apply(self, present: dict[bytes, kv.KeyValue], change: rpc.WatchResponse) -> bool:
+    def _member(self, key_value: kv.KeyValue) -> Member | None:
+        """None: the key is no seat."""
+        rest = after_lease(self._prefix, key_value)
+        is_seat = rest == b"" or (rest is not None and rest.startswith(b"-") and b"/" not in rest)
+        return Member(key_value.value, key_value.create_revision, key_value.key) if is_seat else None
+
+    def _apply(self, roster: Roster, change: rpc.WatchResponse) -> bool:
         """Applies the events. Returns whether the members have changed."""
         members_changed = False
         for event in change.events:
-            if event.type == kv.Event.DELETE:
-                members_changed |= present.pop(event.kv.key, None) is not None
-            elif self._is_seat(event.kv):
-                present[event.kv.key] = event.kv
-                members_changed = True
+            members_changed |= roster.set(event.kv.key, None if event.type == kv.Event.DELETE else self._member(event.kv))
+            roster.revision = event.kv.mod_revision
         return members_changed
 
 
-def _members(key_values: Iterable[kv.KeyValue]) -> list[Member]:
-    oldest_first = sorted(key_values, key=lambda each: each.create_revision)
-    return [Member(each.value, each.create_revision, each.key) for each in oldest_first]
+def _oldest_first(members: Iterable[Member]) -> dict[bytes, Member]:
+    return {member.key: member for member in sorted(members, key=_AGE)}

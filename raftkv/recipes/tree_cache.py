@@ -34,7 +34,7 @@ from raftkv.recipes.requests import get, prefix_end, txn
 from raftkv.recipes.session import UNREACHABLE_ERRORS
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.signal import loop_of_child
-from raftkv.recipes.states import ChangingMapping, Diff, diff
+from raftkv.recipes.states import ChangingMapping, Diff, Readers, take_diff
 from raftkv.recipes.trouble import MAX_PAUSE_S, Trouble
 from raftkv.recipes.waiters import within
 
@@ -96,8 +96,7 @@ class TreeCache(KeysAndValues):
         self._wants_progress = False
         self._updates = 0
         """Counts events, and reads in their place."""
-        self._unread: dict[object, dict[bytes, kv.KeyValue | None]] = {}
-        """For each reader of `diffs`: the keys that have changed, as it last saw them."""
+        self._readers: Readers[kv.KeyValue] = Readers()
         self._reloading = False
         self._replaced = False
         """Whether the copy is known to be of another history."""
@@ -305,19 +304,12 @@ class TreeCache(KeysAndValues):
 
         In the first result, all entries are added. It waits while the cache is `stale`. Close it after use (`contextlib.aclosing`).
         """
-        reader = object()
-        unread = self._unread[reader] = dict.fromkeys(self._followed())
-        try:
+        with self._readers.reading(self._followed()) as unread:
             while True:
-                before = {key: entry for key, entry in unread.items() if entry is not None}
-                after = {key: self._entries[key] for key in unread if key in self._entries}
-                unread.clear()
-                yield diff(before, after)
+                yield take_diff(unread, self._entries)
                 while not unread:
                     if not await self._wait_for_change(raises_refusal=False):
                         return
-        finally:
-            del self._unread[reader]
 
     async def _states(self, *, raises_refusal: bool) -> AsyncGenerator[Snapshot]:
         """Counts updates, not revisions: another history may have the same revision, and a new one may concern other keys."""
@@ -406,17 +398,11 @@ class TreeCache(KeysAndValues):
         self._notify()
 
     def _set(self, key: bytes, entry: kv.KeyValue | None) -> None:
-        self._mark_unread(key, entry)
+        self._readers.changed(key, self._entries.get(key), entry)
         if entry is None:
             self._entries.pop(key, None)
         else:
             self._entries[key] = entry
-
-    def _mark_unread(self, key: bytes, entry: kv.KeyValue | None) -> None:
-        """Called before the key changes. One that came and went leaves nothing, which bounds the memory for a slow reader."""
-        for unread in self._unread.values():
-            if unread.setdefault(key, self._entries.get(key)) == entry:
-                del unread[key]
 
     def _on_created(self, watch: OpenWatch) -> None:
         if watch.cluster_id != self._cluster_id:
@@ -449,9 +435,7 @@ class TreeCache(KeysAndValues):
                 header, entries = await read_in_pages(calls.range, whole)
                 break
             await self._trouble.pause()
-        if self._unread:
-            for key in self._entries | entries:
-                self._mark_unread(key, entries.get(key))
+        self._readers.replaced(self._entries, entries)
         self._entries = entries
         self.revision = self._resumed_at = header.revision
         self._cluster_id = header.cluster_id
