@@ -23,16 +23,17 @@ from raftkv.client.recipe_methods import RecipeMethods, RendezvousMethods, TimeL
 from raftkv.client.transport.channel import Channel, Metadata
 from raftkv.client.transport.connection_status import ConnectionListener, ConnectionState, ConnectionStatus, ConnectionTracker
 from raftkv.client.transport.credentials import Credentials, ReloadingTLS, TLSConfig
-from raftkv.client.transport.dispatcher import CallDispatcher
+from raftkv.client.transport.dispatcher import CallDispatcher, ServerKind
 from raftkv.client.transport.endpoint import ServerAddress, parse_endpoint, parse_endpoints
 from raftkv.client.transport.http2 import Http2Channel, resolve
-from raftkv.client.transport.method import ALARM, LEASE_REVOKE, MEMBER_LIST, STATUS, Method
+from raftkv.client.transport.method import ALARM, LEASE_REVOKE, MEMBER_LIST, STATUS, UPDATE, Method
 from raftkv.client.transport.options import DialOptions, Transport, parse_transport
 from raftkv.client.transport.ping import ConnectionOptions
 from raftkv.client.transport.retry import CLIENT_ID_BYTES
 from raftkv.client.watch import WatchMethods
 from raftkv.errors import ArgumentError, ClientClosedError, ConfigError, RaftKVError
 from raftkv.pb import rpc
+from raftkv.pb.update import UpdateRequest, UpdateResponse
 from raftkv.recipes.arguments import check_function, seconds, ttl, whole
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.signal import subscribe
@@ -143,6 +144,8 @@ class Client(
         self._listeners: dict[object, ConnectionListener] = {}
         store = WaitingKV(self)
         self._sessions = Sessions(store, self._get_dispatcher)
+        self._sessions.update = self._update_on_raftkv
+        self._sessions.rng = self._rng
         self._sessions.key_owners = store.owners
         self._sessions.start_thread = threads.start_callback
         self._sessions.watches_interrupted = self._watches_interrupted
@@ -160,6 +163,9 @@ class Client(
         if member.endpoints not in self._member_clients:
             self._member_clients.setdefault(member.endpoints, Client(member.endpoints, tls=member.tls, timeout=self._timeout))
         return self._member_clients[member.endpoints]
+
+    async def _update_on_raftkv(self, request: UpdateRequest) -> UpdateResponse | None:
+        return await self.call(UPDATE, request) if self._get_dispatcher().kind is ServerKind.RAFTKV else None
 
     def _is_connected(self) -> bool:
         return self._dispatcher is not None and self._dispatcher.connection.endpoint is not None

@@ -10,9 +10,11 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from operator import call
+from random import Random
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from raftkv.errors import ClientClosedError, HeldAlreadyError, LeaseNotFoundError, RaftKVError
+from raftkv.pb.update import UpdateRequest, UpdateResponse
 from raftkv.recipes.contenders import Owners
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.protocol import SessionKV, UnaryKV
@@ -22,6 +24,7 @@ from raftkv.recipes.trouble import SharedBackoff
 
 if TYPE_CHECKING:
     from raftkv.recipes.backlog import Backlog
+    from raftkv.recipes.counter import Pace
     from raftkv.recipes.producer import Producer
 
 Undo = Callable[[], Coroutine[Any, Any, None]]
@@ -49,6 +52,12 @@ class Sessions:
         """Returns whether the watches wait for a new connection. For any thread."""
         self.is_connected: Callable[[], bool] = bool
         """Returns whether the cluster has responded since the last failure."""
+        self.update: Callable[[UpdateRequest], Awaitable[UpdateResponse | None]] | None = None
+        """Sends an atomic update, as `calls` would. It returns None if the server is not raftkv."""
+        self.rng = Random(0)  # noqa: S311 (no secret)
+        """For pauses. A client replaces it with its own."""
+        self.counter_paces: dict[str, Pace] = {}
+        """Of the contended counters, by name."""
         self.cache_backoff = SharedBackoff()
         """For the caches that the cluster refuses."""
         self.backlogs: dict[str, Backlog] = {}

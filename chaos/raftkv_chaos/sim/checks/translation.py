@@ -12,10 +12,11 @@ from raftkv.client.transport import method
 from raftkv.pb import kv, rpc
 from raftkv.pb.command import Command
 from raftkv.pb.raft import MembershipChange
+from raftkv.pb.update import Change
 from raftkv.server.raft.messages import Entry as LogEntry
 from raftkv.server.raft.messages import EntryKind
 from raftkv_jepsen.replay import CommittedRequest
-from raftkv_jepsen.store import parse_request
+from raftkv_jepsen.store import EMPTY, apply, parse_request
 
 Fields = dict[str, Any]
 LoggedRequest = tuple[str, Fields]
@@ -156,6 +157,8 @@ class CommittedLogReader:
     def __init__(self) -> None:
         self._request_ids: set[tuple[bytes, int]] = set()
         self._leases: set[int] = set()
+        self._store, self._applied = EMPTY, 0
+        """The result of the first `_applied` steps."""
         self.steps: list[LoggedRequest] = []
         """The requests read so far: (name, fields)."""
         self.indexes: list[int] = []
@@ -196,6 +199,8 @@ class CommittedLogReader:
                 yield _step({"put": "put", "delete_range": "delete", "txn": "txn"}[body], request)
             case "claim":
                 yield _step("txn", request)
+            case "update" if not request.prefix and [each.kind for each in request.changes] == [Change.ADD]:
+                yield from self._addition(request.changes[0])
             case "compact":
                 yield "compact", {"revision": request.revision}
             case "lease_grant":
@@ -210,6 +215,16 @@ class CommittedLogReader:
                         self._leases.discard(lease)
                         self.expired.append((entry.index, lease))
                         yield "lease_expire", {"id": lease}
+
+    def _addition(self, change: Change) -> Iterator[LoggedRequest]:
+        """The addition of a counter, as the put of its sum."""
+        for f, fields in self.steps[self._applied :]:
+            self._store, _ = apply(self._store, parse_request(f, fields))
+        self._applied = len(self.steps)
+        key = to_text(change.key)
+        row = self._store.rows.get(key)
+        if row is None or row.value.removeprefix("-").isdecimal():
+            yield "put", {"key": key, "value": str((int(row.value) if row else 0) + change.amount)}
 
 
 def _step(f: str, request: Any) -> LoggedRequest:

@@ -17,7 +17,7 @@ MAX_CLAIM_VALUE_BYTES: Final = 32
 
 def claimed_item(request: TxnRequest) -> bytes:
     """The key of the item that a transaction claims; empty if the transaction is not a claim."""
-    if len(request.compare) != 2 or len(request.success) < 2:  # noqa: PLR2004 (the claim and the item)
+    if len(request.compare) != 2 or len(request.success) < 2:
         return b""
     claim = request.success[0].request_put
     folder, _, name = claim.key.rpartition(b"/")
