@@ -67,6 +67,7 @@ class Removal(NamedTuple):
 class Plan(NamedTuple):
     """What a command will remove."""
 
+    keys: QueueKeys
     removals: list[Removal]
     claimed: list[bytes]
     """The names of the selected items that workers have claimed. Only with `force` are they among the removals."""
@@ -80,7 +81,7 @@ class Plan(NamedTuple):
 async def plan_removal(reader: Reader, keys: QueueKeys, items: Iterable[KeyValue], *, force: bool) -> Plan:
     """Without `force`, an item stays if a worker has claimed it, or claims it before the removal."""
     claims = {name_of(claim.key): claim async for claim in item_keys(reader, keys.claims)}
-    plan = Plan([], [])
+    plan = Plan(keys, [], [])
     for item in items:
         name, same = name_of(item.key), created_at(item.key, item.create_revision)
         if item.key.startswith(keys.dead):
@@ -135,14 +136,15 @@ async def remove(client: Client, plan: Plan, progress: Callable[[int], None] = l
 
     async def send(batch: Sequence[Removal]) -> None:
         try:
-            response = await calls.txn(txn([], [nested(each.request) for each in batch]))
+            # etcd 3.5.1 checks no permissions in nested transactions, so this also deletes a key that never exists.
+            response = await calls.txn(txn([], [delete(plan.keys.tickets), *(nested(each.request) for each in batch)]))
         except TooManyOperationsError:  # the cluster has a lower --max-txn-ops
             if len(batch) == 1:
                 raise
             await send(batch[: len(batch) // 2])
             await send(batch[len(batch) // 2 :])
         else:
-            results = zip(batch, response.responses, strict=True)
+            results = zip(batch, response.responses[1:], strict=True)
             removed.update(each.kind for each, result in results if result.response_txn.succeeded)
 
     async def send_batches() -> None:

@@ -16,6 +16,7 @@ from pathlib import Path
 
 PROBLEM = (
     "worker processes have recorded calls that this history lacks: create one Recorder with a directory, and pass it to them"
+    " (if they belong to another run, delete this run's recorder before that starts, and keep the other's until it has ended)"
 )
 _IMPORTED_BY = os.getpid()
 

@@ -3,7 +3,7 @@
 import asyncio
 import threading
 import time
-from collections.abc import AsyncGenerator, Callable, Coroutine, Hashable, Iterator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Hashable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial, wraps
@@ -13,8 +13,9 @@ from typing import Any, Concatenate, Self, overload
 from raftkv.client import forked
 from raftkv.client.blocking_holds import BlockingAcquirable, BlockingHeld, BlockingRecipe, abandon, thread_block
 from raftkv.client.blocking_methods import BlockingBlock, blocking, closing, direct, shielded, wrapping
-from raftkv.client.loop_thread import close_on_loop, report_errors, start_on_loop
+from raftkv.client.loop_thread import close_on_loop, report_errors, run_on_loop, start_on_loop
 from raftkv.errors import InheritedError, LostError
+from raftkv.pb import rpc
 from raftkv.recipes.acquisition import Acquirable
 from raftkv.recipes.arguments import check_function, check_not_generator, finished, optional_seconds
 from raftkv.recipes.barrier import Barrier, DoubleBarrier
@@ -144,8 +145,14 @@ class BlockingJob(BlockingHeld):
         """The id with which the item was put."""
         self.attempt = held.attempt
         """1 for the first worker that gets the item, 2 for the next."""
+        self._job = held
 
-    done = shielded(Job.done)
+    def done(self, *, compare: Iterable[rpc.Compare] = (), success: Iterable[rpc.RequestOp] = ()) -> None:
+        """Removes the item, and commits `success` with that if all of `compare` are true; see `Job.done`."""
+        compare, success = [*compare], [*success]
+        may_stay = compare or success
+        run_on_loop(self._job.done(compare=compare, success=success), shield=bool if may_stay else self._on_closing)
+
     failed = shielded(Job.failed)
 
 
@@ -257,7 +264,7 @@ class BlockingQueue(BlockingRecipe[Queue]):
                 if not (
                     had_ended or claim.ended.announced or claim._over.done()
                 ):  # the block may have ended the claim, or begun to
-                    await claim.done()
+                    await claim._finish()
             finally:
                 await claim.release()
 

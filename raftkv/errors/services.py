@@ -444,6 +444,7 @@ class LimitConflictError(RecipeError):
     def __init__(self, name: str, limit: int, other_limit: int) -> None:
         super().__init__(
             f"{name} is in use with the limit {other_limit}, but this client has passed {limit}. "
+            f"Pass {other_limit}, or wait until those clients have ended. "
             f"To change the limit for all clients, run `raftkv lock {shlex.quote(name)} --set-limit {limit}`"
         )
         self.name = name

@@ -1,7 +1,7 @@
 """Writes the items that one client puts into one queue, in the order of the calls.
 
-One write is in flight at a time, because a worker could get a later item before an earlier one has arrived. Plain puts that wait
-meanwhile share the next write.
+One write is in flight at a time, because a worker could get a later item before an earlier one has arrived. Puts that wait meanwhile
+share the next write, unless they have operations of the program.
 
 Each write first reads the cluster's revision, which is the age of its items. So an item that was put before another `put` started
 comes out before it, whichever clients have put them.
@@ -25,9 +25,9 @@ from raftkv.recipes.requests import changed_at, created_at, found, get, one, put
 from raftkv.recipes.session import UNREACHABLE_ERRORS, LeaseOptions, retry_until_known
 from raftkv.recipes.sessions import Sessions
 
-SHARED_ITEMS = 100
-SHARED_BYTES = 512 * 1024
-"""Both are below a server's default limits for a request."""
+SHARED_ITEMS = 64
+SHARED_BYTES = 1024 * 1024
+"""With their ids, they stay within a server's default limits for a request."""
 
 Stored = tuple[list[bytes], int]
 """The keys of the items, and the revision that has put them."""
@@ -53,7 +53,7 @@ class Addition:
     @property
     def may_share(self) -> bool:
         """Whether it can succeed or fail together with others."""
-        return len(self.values) == 1 and not (self.is_alone or self.ids[0] or self.compare or self.success)
+        return len(self.values) == 1 and not (self.is_alone or self.compare or self.success)
 
 
 class Producer:
@@ -90,12 +90,15 @@ class Producer:
 
     def _start_writing(self) -> None:
         self._batch, size = [], 0
+        ids: set[str] = set()
         while self._waiting and len(self._batch) < SHARED_ITEMS:
             first = self._waiting[0]
             if not first.result.done():
                 size += sum(map(len, first.values))
-                if self._batch and not (first.may_share and self._batch[0].may_share and size <= SHARED_BYTES):
+                fits = size <= SHARED_BYTES and ids.isdisjoint(first.ids)
+                if self._batch and not (fits and first.may_share and self._batch[0].may_share):
                     break
+                ids.update(filter(None, first.ids))
                 self._batch.append(first)
             self._waiting.popleft()
         if not self._batch:
@@ -123,44 +126,49 @@ class Producer:
     async def _write(self) -> None:
         first = self._batch[0]
         session = await self._sessions.get(first.lease_options)
+        may_repeat = not (first.compare or first.success)
         while True:
-            revision, indexes = await self._read_indexes([each for each in first.ids if each is not None])
+            revision, indexes = await self._read_indexes()
             batch = [each for each in self._batch if not each.result.done()]
             if not batch:
                 return
             keys, writes = self._writes(batch, revision, session.key(b""))
-            own = keys[0] if keys else self._keys.items
-            compare = [created_at(own, 0), *(changed_at(*each) for each in indexes.items()), *first.compare]
-            request = txn(compare, [*writes, *first.success], [get(_without_value(key)) for key in (own, *indexes)])
+            own = keys if may_repeat else []  # workers may have removed some of them before a repeated write
+            read = {self._keys.index(each): indexes[each] for addition in batch for each in addition.ids if each is not None}
+            compare = [*(created_at(key, 0) for key in own), *(changed_at(*each) for each in read.items()), *first.compare]
+            request = txn(compare, [*writes, *first.success], [get(_without_value(key)) for key in (*own, *read)])
             for each in batch:
                 each.is_sent = True
-            response = await self._send(request, may_repeat=not (first.compare or first.success))
+            response = await self._send(request, may_repeat=may_repeat)
             if response.succeeded:
                 _succeed(batch, keys, response.header.revision)
                 return
-            if (earlier := found(response, 0)) is not None:  # only the response was lost
+            if earlier := next(filter(None, (found(response, at) for at in range(len(own)))), None):  # its response was lost
                 _succeed(batch, keys, earlier.create_revision)
                 return
-            first.is_sent = False
-            if all(_changed_at(response, at) == before for at, before in enumerate(indexes.values(), 1)):
+            for each in batch:
+                each.is_sent = False
+            if all(_changed_at(response, at) == before for at, before in enumerate(read.values(), len(own))):
                 raise CompareFailedError(self._name, "nothing was added")
 
-    async def _read_indexes(self, ids: Sequence[str]) -> tuple[int, dict[bytes, int]]:
-        """Returns the cluster's revision, and that of the index of each id. Raises DuplicateItemError.
+    async def _read_indexes(self) -> tuple[int, dict[str, int]]:
+        """Returns the cluster's revision, and that of the index of each id. Ends the calls whose ids are in use.
 
         An index counts only if its item exists, because workers of 0.9 and operators delete items without it.
         """
-        calls, keys = self._sessions.calls, [self._keys.index(each) for each in ids]
+        calls = self._sessions.calls
+        ids = [each for addition in self._batch for each in addition.ids if each is not None]
         if not ids:
             return (await calls.range(one(self._keys.items))).header.revision, {}
-        response = await calls.txn(txn([], [get(one(key)) for key in keys]))
-        indexes = [found(response, at) for at in range(len(ids))]
-        if known := [(each, index.value) for each, index in zip(ids, indexes, strict=True) if index is not None]:
+        response = await calls.txn(txn([], [get(one(self._keys.index(each))) for each in ids]))
+        if known := [(each, index.value) for at, each in enumerate(ids) if (index := found(response, at)) is not None]:
             places = [folder + name for _, name in known for folder in (self._keys.items, self._keys.dead)]
             there = await calls.txn(txn([], [get(_without_value(key)) for key in places]))
-            if duplicates := [known[at // 2][0] for at in range(len(places)) if found(there, at) is not None]:
-                raise DuplicateItemError(self._name, duplicates)
-        return response.header.revision, {key: _changed_at(response, at) for at, key in enumerate(keys)}
+            in_use = {known[at // 2][0] for at in range(len(places)) if found(there, at) is not None}
+            for addition in self._batch:
+                if duplicates := [each for each in addition.ids if each is not None and each in in_use]:
+                    _fail([addition], DuplicateItemError(self._name, duplicates))
+        return response.header.revision, {each: _changed_at(response, at) for at, each in enumerate(ids)}
 
     def _writes(self, batch: Sequence[Addition], revision: int, unique: bytes) -> tuple[list[bytes], list[rpc.RequestOp]]:
         """Returns the keys of the new items, and the operations that put them."""

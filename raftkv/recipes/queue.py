@@ -160,6 +160,8 @@ class Queue(Cancellable):
             raise ArgumentError(f"a priority must fit into 32 bits, and {priority} does not")
         data = [arguments.data(each) for each in _several("values", values)]
         addition = Addition(data, _checked_ids(ids, len(data)), priority, [*compare], [*success], LeaseOptions(self._ttl))
+        if not (data or addition.compare or addition.success):
+            return []
         producer = self._sessions.producers().get(self.name) or Producer(self._sessions, self.name)
         try:
             keys, revision = await producer.add(addition)
@@ -220,7 +222,7 @@ class Queue(Cancellable):
         try:
             job._leave(block, None)
             if not job.ended.is_set():  # the block may have ended the claim itself
-                await job.done()
+                await job._finish()
         finally:
             await job.release()
 

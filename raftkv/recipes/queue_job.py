@@ -6,7 +6,7 @@ from functools import partial
 from traceback import format_exception_only
 from typing import TYPE_CHECKING
 
-from raftkv.errors import CompareFailedError, LeaseNotFoundError, LostError, RequestError
+from raftkv.errors import CompareFailedError, LeaseNotFoundError, LostError, RaftKVError, RequestError
 from raftkv.pb import rpc
 from raftkv.recipes.delivery import Delivery
 from raftkv.recipes.held import Held
@@ -33,6 +33,8 @@ class Job(Held):
         self._queue = queue
         self._delivery = delivery
         self._item = item
+        self._refusal: RaftKVError | None = None
+        """Why a `done` has left the claim."""
 
     def guard(self) -> rpc.Compare:
         """A comparison that makes a transaction effective only while this is held."""
@@ -46,7 +48,8 @@ class Job(Held):
             success: Operations as for `txn`, such as the put of a result. They are committed with the removal, or not at all.
 
         Raises:
-            CompareFailedError: A comparison is false. The claim stays, as it does if the cluster refuses these arguments.
+            CompareFailedError: A comparison is false. The claim stays, as it does if the cluster refuses these arguments. Unless
+                another `done` succeeds, the end of a `take` block then counts as a failed attempt.
             LostError: The claim was lost, so another worker may do the work again.
             ConnectError, DeadlineExceededError: The cluster did not respond. The item returns to the queue if it still exists.
         """
@@ -56,25 +59,30 @@ class Job(Held):
         request = txn([*claimed, *compare], [*success, *removal], [nested(txn(claimed))] if compare else [])
         self.check()
         self._end_watching()
-        removed = stays = False
+        removed = False
+        refusal: RaftKVError | None = None
         try:
             response = await self._session.calls.txn(request)
             removed = response.succeeded
-            stays = not removed and any(each.response_txn.succeeded for each in response.responses)
+            if not removed and any(each.response_txn.succeeded for each in response.responses):
+                refusal = self._refusal = CompareFailedError(self.name, "the item was not removed")
         except RequestError as error:
-            stays = bool(compare or success) and error.executed is False
-            raise
+            if not (compare or success) or error.executed is not False:
+                raise
+            refusal = self._refusal = error
         finally:
-            if stays and not self._release_queued:
+            if refusal is not None and not self._release_queued:
                 self._resume()
             else:
                 self._mark_released()
                 if not removed:
                     self._session.start(self._session.give_up_key(self.key, self._delete_key))
-        if stays:
-            raise CompareFailedError(self.name, "the item was not removed")
         if not removed:
-            raise LostError(self.name, "its claim has ended, or the item was changed")
+            raise refusal or LostError(self.name, "its claim has ended, or the item was changed")
+
+    async def _finish(self) -> None:
+        """Called when its block has ended normally. After a refused `done`, a removal would lose the program's writes."""
+        await (self.done() if self._refusal is None else self.failed(self._refusal))
 
     async def failed(self, error: BaseException | str = "the worker has reported a failure") -> None:
         """Reports that the work has failed. The item is available again after a pause.

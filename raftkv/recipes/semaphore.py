@@ -14,14 +14,23 @@ begins. A comparison of all holders would instead admit one such client per roun
 """
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import count as count_from
 from itertools import islice
 from math import inf
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from raftkv.errors import ArgumentError, LimitConflictError, LimitTooLowError, LostError, NotAcquiredError, SessionExpiredError
+from raftkv.errors import (
+    AnswerNotKeptError,
+    ArgumentError,
+    LimitConflictError,
+    LimitTooLowError,
+    LostError,
+    NotAcquiredError,
+    SessionExpiredError,
+)
 from raftkv.pb import kv, rpc
 from raftkv.recipes import arguments, key_names
 from raftkv.recipes.acquisition import Acquirable, delete_after
@@ -51,6 +60,8 @@ MAX_COUNT = 63
 """An exchange has two operations for each slot and one read, and a transaction has at most 128 by default."""
 MAX_LABEL_CHARS = 255
 """Each acquisition reads the labels of all holders."""
+MAX_LOST_RESPONSES = 3
+"""For one write. A response that exceeds the client's limit raises the same error each time."""
 _DELETED = "its key was deleted while it waited"
 
 
@@ -249,6 +260,14 @@ class _Usage:
 # --- acquiring
 
 
+async def _until_answered[Result](write: Callable[[], Coroutine[Any, Any, Result]], within_s: float) -> Result:
+    """Repeats an idempotent write that also reads the holders. If its response is lost, the cluster may not have kept it."""
+    for _ in range(MAX_LOST_RESPONSES):
+        with suppress(AnswerNotKeptError):
+            return await retry_until_known(write, within=within_s)
+    return await retry_until_known(write, within=within_s)
+
+
 class _Acquisition:
     """One attempt to acquire, with keys of its own."""
 
@@ -264,7 +283,7 @@ class _Acquisition:
     async def run(self, waiting_for: WaitingFor | None) -> HeldSlots:
         """Returns the hold, or deletes all its keys. Without `waiting_for`, it does not wait for other clients."""
         session, key = self._session, self._line_keys[0]
-        entering = session.start(retry_until_known(self._enter, within=session.limit))
+        entering = session.start(_until_answered(self._enter, session.limit))
         try:
             entry = await session.wait(self._name, entering)
             session.owners.add(key, holds=False)
@@ -372,7 +391,7 @@ class _Acquisition:
     async def _write(
         self, compare: Sequence[rpc.Compare], success: Sequence[rpc.RequestOp], failure: Sequence[rpc.RequestOp]
     ) -> rpc.TxnResponse:
-        return await retry_until_known(partial(self._calls.txn, txn(compare, success, failure)), within=self._within_s)
+        return await _until_answered(partial(self._calls.txn, txn(compare, success, failure)), self._within_s)
 
     def _usage_in(self, response: rpc.TxnResponse, position: int = 0) -> _Usage:
         return _Usage(self._keys, response.header.revision, response.responses[position].response_range.kvs)

@@ -36,6 +36,7 @@ async def test_the_largest_transactions_of_the_manual_fit_and_a_larger_one_names
         await queue.put_all(names)
     await queue.put_all(names[:64], ids=names[:64])
     await queue.put_all(names[:128])
+    assert await queue.put_all([]) == []
     with pytest.raises(DuplicateItemError):
         await queue.put_all(names[:64], ids=names[:64])
     await (await queue.claim()).done(compare=[Version(prefix) == 0], success=[Put(prefix + each, "") for each in names[:122]])
@@ -69,3 +70,19 @@ def test_the_error_of_a_blocking_block_is_recorded(endpoint, prefix):
         with suppress(KeyError), queue.take():
             raise KeyError("größe")
         assert queue.failure(*queue.dead_letters()).error == "KeyError: 'größe'"
+
+
+def test_a_thread_keeps_its_claim_after_a_refused_done_and_its_block_then_fails(endpoint, prefix):
+    with BlockingClient(endpoint, timeout=20) as client:
+        queue, result = client.queue(prefix + "q", max_attempts=1), Put(prefix + "result", "")
+        queue.put_all(["repeated", "caught"])
+        for calls_again in (True, False):
+            with queue.take() as job:
+                with pytest.raises(CompareFailedError):
+                    job.done(compare=[Version(prefix) > 0], success=[result])
+                assert job.verify()
+                if calls_again:
+                    job.done(success=[result])
+        (letter,) = queue.dead_letters()
+        assert (letter.value, queue.qsize(), client.get(prefix + "result").version) == (b"caught", 0, 1)
+        assert "a comparison is false" in queue.failure(letter).error

@@ -83,7 +83,13 @@ def test_status_lists_a_hold_of_several_slots_once(endpoint, prefix, lock):
 
 @pytest.mark.parametrize(
     "words",
-    [("--count", "2"), ("--label", "x"), ("--set-limit", "2", "--", "true"), ("--set-limit", "2", "--unset-limit")],
+    [
+        ("echo", "--limit", "100"),
+        ("--count", "2"),
+        ("--label", "x"),
+        ("--set-limit", "2", "--", "true"),
+        ("--set-limit", "2", "--unset-limit"),
+    ],
     ids=" ".join,
 )
 def test_options_that_would_have_no_effect_are_rejected(lock, words):

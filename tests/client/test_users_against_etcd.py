@@ -3,6 +3,7 @@
 import asyncio
 import re
 import subprocess
+import sys
 import urllib.request
 from contextlib import suppress
 from inspect import iscoroutinefunction, signature
@@ -123,3 +124,16 @@ async def test_cancelled_reads_of_recipes_do_not_crash_etcd(start_cluster):
                 with suppress(TimeoutError):
                     await asyncio.wait_for(client.queue("q").get(), 0.001 + attempt % 20 / 1000)
             await cache.wait_for(written.header.revision, timeout=20)
+
+
+def test_a_user_that_may_only_read_cannot_purge_a_queue(etcd):
+    with BlockingClient(etcd.endpoints, user="root", password="secret", timeout=30) as root:
+        root.user_add("reader", "secret")
+        root.role_add("reader")
+        root.user_grant_role("reader", "reader")
+        root.role_grant_permission("reader", "read", "mail/", prefix=True)
+        root.queue("mail").put("x")
+        command = [sys.executable, "-m", "raftkv_cli", "queue", "purge", "mail", "--yes", "--user=reader:secret"]
+        done = subprocess.run([*command, "--endpoints", etcd.endpoints[0]], capture_output=True, text=True, check=False)
+        assert (done.returncode, root.queue("mail").qsize()) == (1, 1)
+        assert "permission denied" in done.stderr

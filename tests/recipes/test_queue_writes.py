@@ -233,6 +233,46 @@ def test_a_claim_that_is_lost_after_a_false_comparison_writes_nothing(is_noticed
         assert cluster.keys() == []
 
 
+def test_a_block_that_catches_a_refused_done_has_failed_unless_it_calls_done_again():
+    @with_queue(max_attempts=1)
+    async def _(_cluster, _sessions, queue):
+        await queue.put_all(["caught", "repeated"])
+        for calls_again in (False, True):
+            async with queue.take() as job:
+                with suppress(CompareFailedError):
+                    await job.done(compare=[Version("missing") > 0], success=[Put("result", "")])
+                if calls_again:
+                    await job.done()
+        (letter,) = await queue.dead_letters()
+        assert (letter.value, await queue.qsize()) == (b"caught", 0)
+        assert "a comparison is false" in (await queue.failure(letter)).error
+
+
+def test_a_repeated_write_adds_nothing_if_workers_have_removed_only_some_of_its_items(monkeypatch):
+    @with_queue
+    async def _(cluster, sessions, queue):
+        def remove_first(request, execute=cluster.txn):
+            monkeypatch.undo()
+            response = execute(request)
+            cluster.delete(cluster.keys()[0])
+            return response
+
+        monkeypatch.setattr(cluster, "txn", remove_first)
+        kv_of(sessions).lose_answers = 1
+        await queue.put_all(["a", "b", "c"])
+        assert await drain(queue) == [b"b", b"c"]
+
+
+def test_concurrent_puts_with_ids_share_writes_and_only_duplicates_fail():
+    @with_queue
+    async def _(_cluster, _sessions, queue):
+        ids = ["a", "b", "a", "c", "d", "d", "e"]
+        results = await asyncio.gather(*(queue.put(each, id=each) for each in ids), return_exceptions=True)
+        assert [at for at, each in enumerate(results) if isinstance(each, DuplicateItemError)] == [2, 5]
+        assert results[1].revision == results[3].revision == results[4].revision
+        assert await drain(queue) == [b"a", b"b", b"c", b"d", b"e"]
+
+
 def test_a_hung_worker_loses_its_item_at_the_time_limit_and_is_fenced():
     @with_queue(time_limit=30, max_attempts=2, retry_delay=5)
     async def _(cluster, _sessions, queue):

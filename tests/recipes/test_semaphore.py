@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from raftkv.errors import ArgumentError, LimitConflictError, LimitTooLowError, LostError, NotAcquiredError
+from raftkv.errors import AnswerNotKeptError, ArgumentError, LimitConflictError, LimitTooLowError, LostError, NotAcquiredError
 from raftkv.recipes.key_names import HAND_OVER
 from raftkv.recipes.requests import put, txn
 from raftkv.recipes.semaphore import MAX_COUNT, Semaphore
@@ -402,3 +402,20 @@ def test_a_release_wakes_only_the_first_waiters():
         assert [kv_of(sessions).calls for sessions in others[2:]] == [0] * 10
 
     run(scenario, clients=13)
+
+
+@pytest.mark.parametrize("lost", [1, 2])
+def test_a_write_whose_response_the_cluster_has_not_kept_is_repeated(lost, monkeypatch):
+    async def scenario(cluster, sessions):
+        def forget(request, execute=cluster.txn):
+            responses.append(execute(request))
+            if len(responses) == lost:
+                raise AnswerNotKeptError
+            return responses[-1]
+
+        responses = []
+        monkeypatch.setattr(cluster, "txn", forget)
+        async with Semaphore(sessions, "g", 4, count=2) as held:
+            assert (held.slots, len(cluster.keys())) == ((0, 1), 2)
+
+    run(scenario)

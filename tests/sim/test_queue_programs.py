@@ -23,14 +23,14 @@ def plant_result_without_removal(monkeypatch):
 
 
 def plant_trusted_index(monkeypatch):
-    async def read_indexes(producer, ids, original=Producer._read_indexes):
-        if seen.intersection(ids):
-            raise DuplicateItemError("q", ids)
-        seen.update(ids)
-        return await original(producer, ids)
+    def add(producer, addition, original=Producer.add):
+        if seen.intersection(addition.ids):
+            raise DuplicateItemError("q", addition.ids)
+        seen.update(filter(None, addition.ids))
+        return original(producer, addition)
 
     seen = set()
-    monkeypatch.setattr(Producer, "_read_indexes", read_indexes)
+    monkeypatch.setattr(Producer, "add", add)
 
 
 def plant_reversed_names(monkeypatch):

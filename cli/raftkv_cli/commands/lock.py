@@ -155,6 +155,8 @@ def lock(
     )
     if limit is None and (count is not None or label is not None):
         raise click.UsageError(f"{'--label' if count is None else '--count'} needs --limit")
+    if limit is not None and words:  # it may be an option of the program, which would then run without the lock
+        raise click.UsageError("--limit may belong to raftkv or to the program; put the program and its options after --")
     if set_limit is not None or unset_limit:
         if task.program or status or limit is not None or (set_limit is not None and unset_limit):
             raise click.UsageError("--set-limit and --unset-limit exclude each other, a program, --limit and --status")
