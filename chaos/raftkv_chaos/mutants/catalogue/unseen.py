@@ -74,7 +74,7 @@ MUTANTS = (
          "transfer=vote.transfer", "transfer=vote.pre_vote"),
     _one("U21", "a waiting worker sleeps through the end of a dead worker's claim",
          "raftkv.recipes.queue", "Queue._wait_and_claim",
-         "changed(self._store, self._claims,", "changed(self._store, self._items,"),
+         "changed(self._store, self._keys.claims,", "changed(self._store, self._keys.items,"),
     _one("U22", "a write in doubt counts as unsent when no member is reachable",
          "raftkv.client.transport.retry", "FailedAttempts.unreachable",
          "ConnectError(self._unreachable) if self._doubt is None else self.outcome_unknown()", "ConnectError(self._unreachable)"),
