@@ -6,7 +6,7 @@ from contextlib import aclosing, nullcontext
 import pytest
 
 from raftkv.pb import rpc
-from raftkv.recipes import states, tree_cache
+from raftkv.recipes import states
 from raftkv.recipes.requests import put, txn
 from raftkv.server.state.mvcc.sliced_work import finish
 from tests.client.refusing_cluster import RefusingCluster
@@ -114,8 +114,8 @@ def test_a_key_that_came_and_went_is_a_change_but_no_diff():
 
 
 def test_a_diff_compares_only_what_has_changed(monkeypatch):
-    compared = []
-    monkeypatch.setattr(tree_cache, "diff", lambda before, after: compared.append(len(after)) or states.diff(before, after))
+    compared, diff = [], states.diff
+    monkeypatch.setattr(states, "diff", lambda before, after: compared.append(len(after)) or diff(before, after))
 
     async def scenario(cluster, client):
         for number in range(100):
