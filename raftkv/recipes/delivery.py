@@ -14,9 +14,9 @@ from typing import Any
 
 from raftkv.errors import DeadlineExceededError, LeaseNotFoundError
 from raftkv.pb import kv, rpc
-from raftkv.recipes.queue_keys import QueueKeys, id_of, name_of
+from raftkv.recipes.queue_keys import CLAIM_MARK, QueueKeys, id_of, name_of
 from raftkv.recipes.requests import changed_at, created_at, delete, found, get, has_value, nested, one, put, txn
-from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS, Session
+from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
 
 
@@ -31,7 +31,7 @@ class Delivery:
         self.revision = 0
         """The revision of the claim; 0: there is none."""
         self._sessions, self._session = sessions, session
-        self._own = session.key(b"")
+        self._own = session.key(CLAIM_MARK)
         """A value that identifies this claim."""
         self._version = item.version + 1
         """The version of the item's key under the claim."""
@@ -73,14 +73,14 @@ class Delivery:
 
     async def _claim(self, also: Sequence[rpc.RequestOp]) -> None:
         free = [created_at(self.claim_key, 0), changed_at(self.item.key, self.item.mod_revision)]
-        await self._claim_with(free, [self._write_again(), *also])
+        await self._claim_with(free, [self._write_again(), *also], self._session.lease)
 
     def _write_again(self) -> rpc.RequestOp:
         return rpc.RequestOp(request_put=rpc.PutRequest(key=self.item.key, ignore_value=True))
 
-    async def _claim_with(self, free: list[rpc.Compare], writes: list[rpc.RequestOp]) -> None:
+    async def _claim_with(self, free: list[rpc.Compare], writes: list[rpc.RequestOp], lease: int) -> None:
         key = self.claim_key
-        response = await self._write(txn(free, [put(key, self._own, self._session.lease), *writes], [get(one(key))]))
+        response = await self._write(txn(free, [put(key, self._own, lease), *writes], [get(one(key))]))
         if response.succeeded:
             self.revision = response.header.revision
         elif (claim := found(response, 0)) is not None and claim.value == self._own:  # only the response was lost
@@ -104,15 +104,19 @@ class Delivery:
             await self._unclaim()
 
     async def _restore(self) -> None:
-        """Puts the item back under a claim, so that a repeated write cannot follow its removal by another worker."""
+        """Puts the item back under a claim, so that a repeated write cannot follow its removal by another worker, and a full
+        quota admits it.
+        """
         absent, restore = [created_at(self.item.key, 0)], [put(self.item.key, self.item.value)]
         if (item_id := id_of(self._name)) is not None:
             index = self._keys.index(item_id)
             restore.append(nested(txn([created_at(index, 0)], [put(index, self._name)])))
-        try:
-            await self._claim_with(absent, restore)
-        except LeaseNotFoundError:
-            self.revision = (await self._write(txn(absent, restore))).header.revision
+        lease = self._session.lease
+        while True:
+            with suppress(LeaseNotFoundError):
+                await self._claim_with(absent, restore, lease)
+                break
+            lease = (await retry_until_known(lambda: self._sessions.calls.grant(self._session.ttl))).ID  # the session has ended
         self._removed, self._version = False, 1
 
     async def _unclaim(self) -> None:

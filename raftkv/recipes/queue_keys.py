@@ -24,6 +24,8 @@ from raftkv.pb import rpc
 from raftkv.recipes.requests import delete, has_value, nested, txn
 
 HALF_OF_PRIORITIES: Final = 1 << 31
+CLAIM_MARK: Final = b"w"
+"""The beginning of a claim's value. A member recognizes by it what may exceed a quota, so stored log entries depend on it."""
 ITEM: Final = re.compile(rb"(?P<priority>[0-9a-f]{8})[0-9a-f]{16}-[^/]+")
 """An item name. Other keys in the folders are ignored."""
 _TIME_AND_ID: Final = re.compile(rb"[^.]+\.[0-9a-f]+\.(?P<time>[0-9a-f]{1,9})(\.(?P<id>.+))?")

@@ -132,6 +132,7 @@ def test_a_user_that_may_only_read_cannot_purge_a_queue(etcd):
         root.role_add("reader")
         root.user_grant_role("reader", "reader")
         root.role_grant_permission("reader", "read", "mail/", prefix=True)
+    with BlockingClient(etcd.endpoints, user="root", password="secret", timeout=30) as root:  # with a newer token
         root.queue("mail").put("x")
         command = [sys.executable, "-m", "raftkv_cli", "queue", "purge", "mail", "--yes", "--user=reader:secret"]
         done = subprocess.run([*command, "--endpoints", etcd.endpoints[0]], capture_output=True, text=True, check=False)

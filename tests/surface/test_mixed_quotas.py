@@ -11,8 +11,12 @@ from tests.surface.releases import process_of, python
 
 WORKER = """import sys
 from raftkv.client import BlockingClient
+from raftkv.errors import QuotaExceededError
 with BlockingClient(sys.argv[1], timeout=60) as client:
-    print(client.queue("q").get().decode())
+    try:
+        client.queue("q").get()
+    except QuotaExceededError:
+        print("refused")
 """
 
 
@@ -39,6 +43,6 @@ def test_claims_exceed_a_quota_once_the_last_member_is_upgraded(last_release, tm
         old.process = upgraded
         old.start()
         cluster.wait_until(gets_next, "a claim is accepted")
-        assert python(last_release, "-c", WORKER, new.endpoint) == "c\n"
+        assert python(last_release, "-c", WORKER, new.endpoint) == "refused\n"  # it could lose the item of an interrupted `get`
         old.kill()
-        assert queue.get() == b"d"
+        assert queue.get() == b"c"

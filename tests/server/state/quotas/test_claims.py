@@ -26,7 +26,7 @@ LEASE, ITEM, CLAIM = 7, b"/a/items/1", b"/a/claims/1"
 def claim(revision, name=b"1"):
     item, key = b"/a/items/" + name, b"/a/claims/" + name
     again = rpc.RequestOp(request_put=rpc.PutRequest(key=item, ignore_value=True))
-    return txn([created_at(key, 0), changed_at(item, revision)], [put(key, b"own", LEASE), again], [get(one(key))])
+    return txn([created_at(key, 0), changed_at(item, revision)], [put(key, b"w-1", LEASE), again], [get(one(key))])
 
 
 def full(**limits):
@@ -42,7 +42,7 @@ def test_a_claim_exceeds_the_quota_and_is_counted_and_the_next_write_does_not():
     machine = full()
     assert isinstance(machine.apply(txn=claim(2)).error, QuotaExceededError)  # as in 0.9
     assert machine.apply(claim=claim(2)).response.succeeded
-    assert used(machine) == (len(ITEM + b"work" + CLAIM + b"own"), 2)
+    assert used(machine) == (len(ITEM + b"work" + CLAIM + b"w-1"), 2)
     assert isinstance(machine.apply(txn=txn([], [put(b"/a/more", b"")])).error, QuotaExceededError)
     assert not machine.apply(claim=claim(3)).response.succeeded
     machine.apply(lease_revoke=rpc.LeaseRevokeRequest(ID=LEASE))
@@ -55,15 +55,28 @@ def test_a_claim_exceeds_the_quota_and_is_counted_and_the_next_write_does_not():
         lambda request: request.success.append(put(b"/a/more", b"")),
         lambda request: request.success.append(nested(txn([], [put(b"/a/more", b"")]))),
         lambda request: request.failure.append(put(b"/a/more", b"")),
-        lambda request: request.success[0].CopyFrom(put(CLAIM, b"own")),
-        lambda request: request.success[0].CopyFrom(put(CLAIM, b"x" * 33, LEASE)),
-        lambda request: request.success[0].CopyFrom(put(b"/a/claims/2", b"own", LEASE)),
+        lambda request: request.success[0].CopyFrom(put(CLAIM, b"w-1")),
+        lambda request: request.success[0].CopyFrom(put(CLAIM, b"w" * 33, LEASE)),
+        lambda request: request.success[0].CopyFrom(put(b"/a/claims/2", b"w-1", LEASE)),
         lambda request: request.success[1].CopyFrom(put(ITEM, b"larger work")),
         lambda request: request.compare[0].CopyFrom(created_at(b"other", 0)),
         lambda request: request.compare[1].CopyFrom(changed_at(b"other", 0)),
         lambda request: request.compare.pop(),
+        lambda request: request.success[0].CopyFrom(put(CLAIM, b"694d", LEASE)),
     ],
-    ids=["put", "nested", "failure", "no lease", "long", "other name", "new value", "not absent", "no item", "one compare"],
+    ids=[
+        "put",
+        "nested",
+        "failure",
+        "no lease",
+        "long",
+        "other name",
+        "new value",
+        "not absent",
+        "no item",
+        "one compare",
+        "0.9",
+    ],
 )
 def test_any_other_transaction_stays_limited(change):
     request = claim(2)
@@ -84,7 +97,7 @@ def test_exchanging_claims_for_other_keys_ends_at_a_multiple_of_the_quota(limits
         if (outcome := machine.apply(claim=claim(revision))).error is not None:
             break
         revision = outcome.response.header.revision
-        assert machine.apply(txn=txn([], [delete(CLAIM), put(b"/a/others/%d" % number, b"own")])).error is None
+        assert machine.apply(txn=txn([], [delete(CLAIM), put(b"/a/others/%d" % number, b"w-1")])).error is None
         machine = machine.restarted()
     assert isinstance(outcome.error, QuotaExceededError)
     assert used(machine) == (CLAIM_FACTOR * 14, CLAIM_FACTOR)

@@ -67,6 +67,24 @@ async def test_waiting_workers_empty_a_full_queue_through_failures_pauses_and_de
         assert [letter.value for letter in await queue.dead_letters()] == values[1::2]
 
 
+@pytest.mark.parametrize("limit", ["keys", "bytes", "lowered"])
+@pytest.mark.parametrize("has_lease", [True, False])
+async def test_an_interrupted_get_returns_its_item_to_a_queue_that_is_full_again(endpoints, limit, has_lease):
+    async with Client(endpoints) as client:
+        name = f"{limit}-{has_lease}"
+        await client.queue(name).put("first", id="first")
+        queue, values = await full_queue(client, name, limit)
+        job = await queue._get(0)
+        with suppress(QuotaExceededError):
+            while True:
+                values.append((await queue.put("later")).value)
+        if not has_lease:
+            await client.lease_revoke(job.lease)
+        await job._take_back()
+        await client._sessions.finish_undoing()
+        assert [await queue.get(0) for _ in range(await queue.qsize())] == [b"first", *values]
+
+
 async def test_a_quota_of_the_claims_alone_limits_them(endpoints):
     async with Client(endpoints) as client:
         queue = client.queue("narrow")
