@@ -102,7 +102,7 @@ class Counter:
 
     def _pace(self, now: float) -> Pace | None:
         """Forgets the paces of counters that this client has left alone for twice their pause."""
-        paces = self._sessions.counter_paces
+        paces = self._sessions.by_name(Pace)
         for name in [name for name, pace in paces.items() if now > pace.ended_at + 2 * pace.pause_s]:
             del paces[name]
         return paces.get(self.name)
@@ -115,9 +115,9 @@ class Counter:
         elif last is not None:
             pause_s = min(PACE_DECAY * pause_s, PACE_PER_ADDITION * attempt_s * (version - last.version - 1))
         if pause_s > attempt_s:
-            self._sessions.counter_paces[self.name] = Pace(pause_s, now, version)
+            self._sessions.by_name(Pace)[self.name] = Pace(pause_s, now, version)
         else:
-            self._sessions.counter_paces.pop(self.name, None)
+            self._sessions.by_name(Pace).pop(self.name, None)
 
     async def _read(self) -> kv.KeyValue | None:
         kvs = (await self._calls.range(one(self._key))).kvs

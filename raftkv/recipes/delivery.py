@@ -26,7 +26,8 @@ class Delivery:
     def __init__(self, sessions: Sessions, session: Session, item: kv.KeyValue, keys: QueueKeys, attempts: int) -> None:
         """`attempts`: how often the item has reached a worker before."""
         self.item, self.attempts = item, attempts
-        self._keys, self._name = keys, name_of(item.key)
+        """After the claim, the caller replaces `item` by the claimed version with its value."""
+        self.keys, self._name = keys, name_of(item.key)
         self.claim_key = keys.claims + self._name
         self.revision = 0
         """The revision of the claim; 0: there is none."""
@@ -89,7 +90,7 @@ class Delivery:
     async def _remove(self) -> None:
         key, claim = self.item.key, self.claim_key
         claimed = [created_at(claim, self.revision), changed_at(key, self.revision)]
-        response = await self._write(txn(claimed, self._keys.removal(self._name), [get(one(key)), get(one(claim))]))
+        response = await self._write(txn(claimed, self.keys.removal(self._name), [get(one(key)), get(one(claim))]))
         self._removed = response.succeeded or (self._sent > 1 and found(response, 0) is None and found(response, 1) is None)
 
     async def _take_back(self) -> None:
@@ -109,7 +110,7 @@ class Delivery:
         """
         absent, restore = [created_at(self.item.key, 0)], [put(self.item.key, self.item.value)]
         if (item_id := id_of(self._name)) is not None:
-            index = self._keys.index(item_id)
+            index = self.keys.index(item_id)
             restore.append(nested(txn([created_at(index, 0)], [put(index, self._name)])))
         lease = self._session.lease
         while True:
@@ -125,7 +126,7 @@ class Delivery:
         if version == 1 and self.attempts:  # workers read no correction for the first version
             version, correction = 2, [self._write_again()]
         if undelivered := version - 1 - self.attempts:
-            correction.append(put(self._keys.undelivered + self._name, b"%d" % undelivered))
+            correction.append(put(self.keys.undelivered + self._name, b"%d" % undelivered))
         unclaim = nested(txn([has_value(self.claim_key, self._own)], [delete(self.claim_key)]))
         request = txn([changed_at(self.item.key, self.revision)], [*correction, unclaim], [unclaim])
         await self._session.give_up_key(self.claim_key, lambda: self._write(request))

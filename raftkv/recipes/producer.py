@@ -66,7 +66,7 @@ class Producer:
         self._waiting: deque[Addition] = deque()
         self._batch: list[Addition] = []
         self._writing: asyncio.Task[None] | None = None
-        self._producers = sessions.producers()
+        self._producers = sessions.by_name(Producer)
 
     async def add(self, addition: Addition) -> Stored:
         """Waits for the earlier calls, and then for its own write."""

@@ -11,12 +11,10 @@ compared, and clients of earlier versions, which know only items and claims, wai
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
-from datetime import UTC, datetime
 from functools import partial
-from math import ceil, inf
+from math import inf
 from typing import NamedTuple
 
-from raftkv.clock import unix_time
 from raftkv.errors import ArgumentError, ClientClosedError, LostError, QuotaExceededError, TooManyOperationsError
 from raftkv.pb import kv, rpc
 from raftkv.recipes import arguments
@@ -28,21 +26,16 @@ from raftkv.recipes.delivery import Delivery
 from raftkv.recipes.held import Held, describe
 from raftkv.recipes.producer import Addition, Producer
 from raftkv.recipes.protocol import UnaryKV
-from raftkv.recipes.queue_job import Job
+from raftkv.recipes.queue_job import UNREPORTED, Job, Retries, failure_now, set_aside
 from raftkv.recipes.queue_keys import HALF_OF_PRIORITIES, ITEM, Failure, QueueKeys, id_of, name_of
 from raftkv.recipes.requests import changed_at, created_at, delete, one, prefix_end, put, txn, under
 from raftkv.recipes.session import CLOSED, RETRY_INTERVAL_S, UNREACHABLE_ERRORS, LeaseOptions, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
-from raftkv.recipes.waiters import Position, Waiters, changed, leave, within
+from raftkv.recipes.waiters import Waiters, changed, leave, within
 
 LETTERS_AT_ONCE = 16
 """Dead letters in one response, which must stay below its limit with the largest values."""
 MAX_ID_BYTES = 256
-MAX_ERROR_CHARACTERS = 1000
-UNREPORTED = "the last attempt has ended without a report: its worker died, or lost or released its claim"
-
-MAX_RETRY_DELAY_S = 300.0
-"""The maximum pause."""
 
 
 class Item(NamedTuple):
@@ -57,23 +50,6 @@ class Item(NamedTuple):
     def id(self) -> str | None:
         """The id with which it was put."""
         return id_of(name_of(self.key))
-
-
-class Retries(NamedTuple):
-    """The retry policy for items."""
-
-    attempts: int | None
-    """The number of attempts after which an item becomes a dead letter; None: no limit."""
-    delay: float
-    """Seconds before the second attempt. Doubles for each further one."""
-
-    def pause_after(self, attempt: int) -> int:
-        """The pause after an attempt, in whole seconds, as leases have them."""
-        return ceil(min(self.delay * 2.0 ** min(attempt - 1, 30), max(self.delay, MAX_RETRY_DELAY_S)))
-
-    def is_last(self, attempt: int) -> bool:
-        """Whether no other attempt follows."""
-        return self.attempts is not None and attempt >= self.attempts
 
 
 class _FirstInLine(Held):
@@ -162,7 +138,7 @@ class Queue(Cancellable):
         addition = Addition(data, _checked_ids(ids, len(data)), priority, [*compare], [*success], LeaseOptions(self._ttl))
         if not (data or addition.compare or addition.success):
             return []
-        producer = self._sessions.producers().get(self.name) or Producer(self._sessions, self.name)
+        producer = self._sessions.by_name(Producer).get(self.name) or Producer(self._sessions, self.name)
         try:
             keys, revision = await producer.add(addition)
         except TooManyOperationsError as error:
@@ -289,7 +265,7 @@ class Queue(Cancellable):
 
     async def _claim_first(self, session: Session, calls: UnaryKV) -> Job | None:
         """Claims the first available item; None: there is none."""
-        backlogs = self._sessions.backlogs
+        backlogs = self._sessions.by_name(Backlog)
         backlog = backlogs.get(self.name) or Backlog(self._keys)
         try:
             while not backlog.contended:
@@ -323,7 +299,9 @@ class Queue(Cancellable):
         attempts = await _attempts(calls, item, self._keys.undelivered + name)
         if self.retries.is_last(attempts):
             if (dead := await _read_item(calls, item.key, item.mod_revision)) is not None:
-                await self._set_aside(calls, dead, created_at(self._keys.claims + name, 0), attempts)
+                await set_aside(
+                    calls, self._keys, dead, created_at(self._keys.claims + name, 0), failure_now(UNREPORTED, attempts)
+                )
             return None
         session.check(self.name)
         delivery = Delivery(self._sessions, session, item, self._keys, attempts)
@@ -332,8 +310,8 @@ class Queue(Cancellable):
                 backlog.contended = True
                 return None
             if (claimed := await _read_item(calls, item.key, delivery.revision)) is not None:
-                delivery.item.value = claimed.value
-                return Job(self, session, Position(delivery.claim_key, delivery.revision), claimed, delivery)
+                delivery.item = claimed
+                return Job(self.name, session, delivery, self.retries)
         except BaseException as error:
             await delivery.take_back(error)
             raise
@@ -341,19 +319,6 @@ class Queue(Cancellable):
         return None
 
     # --- dead letters
-
-    async def _set_aside(self, calls: UnaryKV, item: Item, guard: rpc.Compare, attempts: int, error: str | None = None) -> bool:
-        """Makes an item a dead letter, if `guard` is true and the item is unchanged. `error`: what this process has observed."""
-        keys, name, now = self._keys, name_of(item.key), datetime.fromtimestamp(unix_time(), UTC)
-        failure = Failure(UNREPORTED, attempts, now, None)
-        if error is not None:
-            failure = Failure(error[:MAX_ERROR_CHARACTERS], attempts, now, self._sessions.key_owners.process())
-        compare = [guard, changed_at(item.key, item.revision)]
-        move = [put(keys.dead + name, item.value), *map(delete, (item.key, keys.claims + name, keys.undelivered + name))]
-        try:
-            return (await calls.txn(txn(compare, [*move, put(keys.errors + name, failure.encode())]))).succeeded
-        except QuotaExceededError:  # the move alone needs no room
-            return (await calls.txn(txn(compare, move))).succeeded
 
     async def dead_letters(self) -> list[Item]:
         """The items that have failed too often, in the order of the queue."""
@@ -415,10 +380,10 @@ def _only_items(key_values: Sequence[kv.KeyValue], folder: bytes) -> list[kv.Key
     return [each for each in key_values if ITEM.fullmatch(each.key, len(folder))]
 
 
-async def _read_item(calls: UnaryKV, key: bytes, revision: int) -> Item | None:
+async def _read_item(calls: UnaryKV, key: bytes, revision: int) -> kv.KeyValue | None:
     """An item with its value; None: it was changed or removed after `revision`."""
     stored = (await calls.range(one(key))).kvs
-    return Item(key, stored[0].value, revision) if stored and stored[0].mod_revision == revision else None
+    return stored[0] if stored and stored[0].mod_revision == revision else None
 
 
 async def _attempts(calls: UnaryKV, item: kv.KeyValue, undelivered: bytes) -> int:

@@ -2,37 +2,74 @@
 
 import asyncio
 from collections.abc import Iterable
+from datetime import UTC, datetime
 from functools import partial
+from math import ceil
 from traceback import format_exception_only
-from typing import TYPE_CHECKING
+from typing import NamedTuple
 
-from raftkv.errors import CompareFailedError, LeaseNotFoundError, LostError, RaftKVError, RequestError
-from raftkv.pb import rpc
+from raftkv.clock import unix_time
+from raftkv.errors import CompareFailedError, LeaseNotFoundError, LostError, QuotaExceededError, RaftKVError, RequestError
+from raftkv.pb import kv, rpc
 from raftkv.recipes.delivery import Delivery
 from raftkv.recipes.held import Held
-from raftkv.recipes.queue_keys import name_of
-from raftkv.recipes.requests import changed_at, nested, put, txn
+from raftkv.recipes.protocol import UnaryKV
+from raftkv.recipes.queue_keys import Failure, QueueKeys, id_of, name_of
+from raftkv.recipes.requests import changed_at, delete, nested, put, txn
 from raftkv.recipes.session import Session, retry_until_known
 from raftkv.recipes.waiters import Position
 
-if TYPE_CHECKING:
-    from raftkv.recipes.queue import Item, Queue
+MAX_ERROR_CHARACTERS = 1000
+UNREPORTED = "the last attempt has ended without a report: its worker died, or lost or released its claim"
+MAX_RETRY_DELAY_S = 300.0
+"""The maximum pause."""
+
+
+class Retries(NamedTuple):
+    """The retry policy for items."""
+
+    attempts: int | None
+    """The number of attempts after which an item becomes a dead letter; None: no limit."""
+    delay: float
+    """Seconds before the second attempt. Doubles for each further one."""
+
+    def pause_after(self, attempt: int) -> int:
+        """The pause after an attempt, in whole seconds, as leases have them."""
+        return ceil(min(self.delay * 2.0 ** min(attempt - 1, 30), max(self.delay, MAX_RETRY_DELAY_S)))
+
+    def is_last(self, attempt: int) -> bool:
+        """Whether no other attempt follows."""
+        return self.attempts is not None and attempt >= self.attempts
+
+
+def failure_now(error: str, attempts: int, worker: str | None = None) -> Failure:
+    """The record of a last attempt that has just ended."""
+    return Failure(error[:MAX_ERROR_CHARACTERS], attempts, datetime.fromtimestamp(unix_time(), UTC), worker)
+
+
+async def set_aside(calls: UnaryKV, keys: QueueKeys, item: kv.KeyValue, guard: rpc.Compare, failure: Failure) -> bool:
+    """Makes an item a dead letter, if `guard` is true and the item is unchanged."""
+    name, compare = name_of(item.key), [guard, changed_at(item.key, item.mod_revision)]
+    move = [put(keys.dead + name, item.value), *map(delete, (item.key, keys.claims + name, keys.undelivered + name))]
+    try:
+        return (await calls.txn(txn(compare, [*move, put(keys.errors + name, failure.encode())]))).succeeded
+    except QuotaExceededError:  # the move alone needs no room
+        return (await calls.txn(txn(compare, move))).succeeded
 
 
 class Job(Held):
     """A claimed item. The claim ends with `done`, `failed` or `release`."""
 
-    def __init__(self, queue: "Queue", session: Session, place: Position, item: "Item", delivery: Delivery) -> None:
+    def __init__(self, name: str, session: Session, delivery: Delivery, retries: Retries) -> None:
         self._time_limit: asyncio.TimerHandle | None = None
-        super().__init__(queue.name, session, place)
-        self.value = item.value
-        self.id = item.id
+        super().__init__(name, session, Position(delivery.claim_key, delivery.revision))
+        self.value = delivery.item.value
+        self.id = id_of(name_of(self.key))
         """The id with which the item was put."""
         self.attempt = delivery.attempts + 1
         """1 for the first worker that gets the item, 2 for the next."""
-        self._queue = queue
         self._delivery = delivery
-        self._item = item
+        self._retries = retries
         self._refusal: RaftKVError | None = None
         """Why a `done` has left the claim."""
 
@@ -54,8 +91,8 @@ class Job(Held):
             ConnectError, DeadlineExceededError: The cluster did not respond. The item returns to the queue if it still exists.
         """
         compare, success = [*compare], [*success]
-        claimed = [self.guard(), changed_at(self._item.key, self._item.revision)]
-        removal = self._queue._keys.removal(name_of(self.key))
+        claimed = [self.guard(), changed_at(self._delivery.item.key, self.token)]
+        removal = self._delivery.keys.removal(name_of(self.key))
         request = txn([*claimed, *compare], [*success, *removal], [nested(txn(claimed))] if compare else [])
         self.check()
         self._end_watching()
@@ -93,12 +130,13 @@ class Job(Held):
         await self._end_hold(partial(self._fail, text))
 
     async def _fail(self, error: str) -> None:
-        queue, calls = self._queue, self._session.store
-        if queue.retries.is_last(self.attempt):
-            if not await queue._set_aside(calls, self._item, self.guard(), self.attempt, error):
+        session, calls = self._session, self._session.store
+        if self._retries.is_last(self.attempt):
+            failure = failure_now(error, self.attempt, session.owners.process())
+            if not await set_aside(calls, self._delivery.keys, self._delivery.item, self.guard(), failure):
                 await self._delete_key()  # the item was changed in the meantime, so it counts as another one
             return
-        pause = (await retry_until_known(lambda: queue.calls.grant(queue.retries.pause_after(self.attempt)))).ID
+        pause = (await retry_until_known(lambda: session.calls.grant(self._retries.pause_after(self.attempt)))).ID
         try:
             await calls.txn(txn([self.guard()], [put(self.key, b"", pause)]))  # never larger, so no quota refuses it
         except LeaseNotFoundError:  # a call was late, and the pause has passed

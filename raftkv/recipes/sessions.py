@@ -11,7 +11,7 @@ from functools import partial
 from math import inf
 from operator import call
 from random import Random
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 from raftkv.errors import ClientClosedError, HeldAlreadyError, LeaseNotFoundError, RaftKVError
 from raftkv.pb.update import UpdateRequest, UpdateResponse
@@ -21,11 +21,6 @@ from raftkv.recipes.protocol import SessionKV, UnaryKV
 from raftkv.recipes.session import UNDO_TIMEOUT_S, UNREACHABLE_ERRORS, LeaseOptions, Session, open_session
 from raftkv.recipes.shared_reads import SharedReads
 from raftkv.recipes.trouble import SharedBackoff
-
-if TYPE_CHECKING:
-    from raftkv.recipes.backlog import Backlog
-    from raftkv.recipes.counter import Pace
-    from raftkv.recipes.producer import Producer
 
 Undo = Callable[[], Coroutine[Any, Any, None]]
 FINISH_TIMEOUT_S = 5.0
@@ -56,13 +51,9 @@ class Sessions:
         """Sends an atomic update, as `calls` would. It returns None if the server is not raftkv."""
         self.rng = Random(0)  # noqa: S311 (no secret)
         """For pauses. A client replaces it with its own."""
-        self.counter_paces: dict[str, Pace] = {}
-        """Of the contended counters, by name."""
         self.cache_backoff = SharedBackoff()
         """For the caches that the cluster refuses."""
-        self.backlogs: dict[str, Backlog] = {}
-        """Of the queues that were used last, by name."""
-        self._producers: dict[str, Producer] = {}
+        self._by_name: dict[type, dict[str, Any]] = {}
         self._shared_reads = SharedReads(store)
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._undoing: dict[Undo, tuple[str, asyncio.Task[None]]] = {}
@@ -115,10 +106,10 @@ class Sessions:
             except LeaseNotFoundError:
                 session.expired()
 
-    def producers(self) -> "dict[str, Producer]":
-        """Those that are writing, by the name of their queue."""
+    def by_name[State](self, kind: type[State]) -> dict[str, State]:
+        """State that all recipe objects of this client with one name share. Its users delete their entries."""
         self._reset_if_replaced()
-        return self._producers
+        return self._by_name.setdefault(kind, {})
 
     def _reset_if_replaced(self) -> None:
         current = self._dependency()
@@ -129,7 +120,7 @@ class Sessions:
             self._shared_reads = SharedReads(self.store)
             self._tasks, self._undoing = {}, {}
             self._owners = set()
-            self._producers = {}
+            self._by_name = {}
 
     async def close(self) -> None:
         """Ends all sessions, which deletes their keys."""

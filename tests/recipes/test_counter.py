@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftkv.recipes.counter import Counter
+from raftkv.recipes.counter import Counter, Pace
 from raftkv.recipes.sessions import Sessions
 from tests.recipes.memory_cluster import ROUND_TRIP_S, kv_of, settle, simulate
 
@@ -65,6 +65,6 @@ def test_a_client_is_fast_again_after_the_contention(idle_s):
             began = clock()
             await contend([sessions], 5)
             assert clock() - began < 5 * 4 * ROUND_TRIP_S
-            assert not sessions.counter_paces
+            assert not sessions.by_name(Pace)
 
     simulate(scenario)

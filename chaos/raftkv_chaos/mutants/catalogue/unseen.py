@@ -15,7 +15,7 @@ MUTANTS = (
          "raftkv.recipes.counter", "Counter.add",
          "txn([unchanged], [put(", "txn([unchanged] if known else [], [put("),
     _one("U4", "a queue gives an item one attempt too many",
-         "raftkv.recipes.queue", "Retries.is_last",
+         "raftkv.recipes.queue_job", "Retries.is_last",
          "attempt >= self.attempts", "attempt > self.attempts"),
     _one("U5", "a double barrier is left when only the youngest has left",
          "raftkv.recipes.barrier", "DoubleBarrier._wait_until_empty",
