@@ -12,7 +12,7 @@ from contextlib import suppress
 from math import isinf
 from typing import Any
 
-from raftkv.errors import DeadlineExceededError, LeaseNotFoundError
+from raftkv.errors import DeadlineExceededError, LeaseNotFoundError, QuotaExceededError
 from raftkv.pb import kv, rpc
 from raftkv.recipes.queue_keys import CLAIM_MARK, QueueKeys, id_of, name_of
 from raftkv.recipes.requests import changed_at, created_at, delete, found, get, has_value, nested, one, put, txn
@@ -114,10 +114,14 @@ class Delivery:
             restore.append(nested(txn([created_at(index, 0)], [put(index, self._name)])))
         lease = self._session.lease
         while True:
-            with suppress(LeaseNotFoundError):
+            try:
                 await self._claim_with(absent, restore, lease)
-                break
-            lease = (await retry_until_known(lambda: self._sessions.calls.grant(self._session.ttl))).ID  # the session has ended
+            except LeaseNotFoundError:  # the session has ended
+                lease = (await retry_until_known(lambda: self._sessions.calls.grant(self._session.ttl))).ID
+                continue
+            except QuotaExceededError:  # the cluster admits no claims above a quota, but the item alone may fit
+                self.revision = (await self._write(txn(absent, restore[:1]))).header.revision
+            break
         self._removed, self._version = False, 1
 
     async def _unclaim(self) -> None:

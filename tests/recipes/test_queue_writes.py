@@ -14,6 +14,7 @@ from raftkv.errors import (
     LeaseNotFoundError,
     LostError,
     OutcomeUnknownError,
+    QuotaExceededError,
     RequestTooLargeError,
 )
 from raftkv.recipes.lock import Lock
@@ -141,6 +142,21 @@ def test_a_cancelled_get_puts_the_id_back_with_the_item():
                 with pytest.raises(DuplicateItemError):
                     await queue.put("x", id="7")
                 await queue.get()
+
+
+def test_an_interrupted_get_needs_room_only_for_its_item(monkeypatch):
+    @with_queue
+    async def _(cluster, _sessions, queue):
+        def admit_one_key(request, execute=cluster.txn):
+            if sum(each.HasField("request_put") for each in request.success) > 1:
+                raise QuotaExceededError(b"q/")
+            return execute(request)
+
+        await queue.put("x")
+        job = await queue._get(0)
+        monkeypatch.setattr(cluster, "txn", admit_one_key)
+        await job._take_back()
+        assert await queue.qsize() == 1
 
 
 @pytest.mark.parametrize("seed", range(5))
