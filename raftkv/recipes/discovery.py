@@ -274,8 +274,12 @@ class PartyObserver(_Repeating):
 
     def _on_created(self, watch: OpenWatch) -> None:
         self._watch = watch
-        watch.report(resumed=bool, progressed=self._on_progress)
+        watch.report(resumed=self._on_resumed, progressed=self._on_progress)
         self._trouble.end()
+
+    def _on_resumed(self, _revision: int) -> None:
+        """The cluster may have returned with another history, so the next check reads all members."""
+        self._watch = None
 
     def _on_progress(self, revision: int) -> None:
         self._roster.revision = max(self._roster.revision, revision)

@@ -92,6 +92,28 @@ def test_an_observer_finds_a_change_that_its_watch_does_not_deliver():
     simulate(scenario)
 
 
+def test_an_observer_reads_all_members_after_its_watch_was_resumed_in_another_history(monkeypatch):
+    callbacks = {}
+
+    async def scenario(cluster):
+        def request_progress(_watch):
+            callbacks["progressed"](cluster.store.revision)
+            return True
+
+        monkeypatch.setattr(UnbrokenWatch, "report", lambda _watch, **given: callbacks.update(given))
+        monkeypatch.setattr(UnbrokenWatch, "request_progress", request_progress)
+        lease = filled(cluster, 2)
+        async with client(cluster) as sessions, Party(sessions, "p", ttl=3).observer() as observer:
+            await settle()
+            cluster.changed.clear()
+            cluster.delete(seat(lease, 0))
+            callbacks["resumed"](cluster.store.revision)
+            await settle(2.5)
+            assert [member.data for member in observer.members] == [b"1"]
+
+    simulate(scenario)
+
+
 @pytest.mark.parametrize("identity", [None, attrgetter("data")], ids=["seats", "data"])
 @pytest.mark.parametrize("seed", range(3))
 def test_the_diffs_of_a_slow_reader_add_up_to_the_members(identity, seed):
