@@ -9,15 +9,24 @@ Each write has a guard that makes it safe to repeat, and runs in a task that out
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
+from functools import partial
 from math import isinf
 from typing import Any
 
-from raftkv.errors import DeadlineExceededError, LeaseNotFoundError, QuotaExceededError
+from raftkv.errors import AnswerNotKeptError, DeadlineExceededError, LeaseNotFoundError, QuotaExceededError
 from raftkv.pb import kv, rpc
+from raftkv.recipes.protocol import UnaryKV
 from raftkv.recipes.queue_keys import CLAIM_MARK, QueueKeys, id_of, name_of
 from raftkv.recipes.requests import changed_at, created_at, delete, found, get, has_value, nested, one, put, txn
 from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
+from raftkv.recipes.waiters import CONFIRM_AFTER_S
+
+
+async def read_item(calls: UnaryKV, key: bytes, revision: int) -> kv.KeyValue | None:
+    """An item with its value; None: it was changed or removed after `revision`."""
+    stored = (await calls.range(one(key))).kvs
+    return stored[0] if stored and stored[0].mod_revision == revision else None
 
 
 class Delivery:
@@ -26,7 +35,9 @@ class Delivery:
     def __init__(self, sessions: Sessions, session: Session, item: kv.KeyValue, keys: QueueKeys, attempts: int) -> None:
         """`attempts`: how often the item has reached a worker before."""
         self.item, self.attempts = item, attempts
-        """After the claim, the caller replaces `item` by the claimed version with its value."""
+        """`item` has no value before the claim."""
+        self._is_current = False
+        """Whether `item` is the claimed version, with its value."""
         self.keys, self._name = keys, name_of(item.key)
         self.claim_key = keys.claims + self._name
         self.revision = 0
@@ -44,8 +55,17 @@ class Delivery:
 
     async def claim(self, also: Sequence[rpc.RequestOp]) -> bool:
         """Claims the item, which counts as an attempt, and executes `also` with that. False: another worker was faster."""
+        clock = asyncio.get_running_loop().time
+        began = clock()
         await self._run(lambda: self._claim(also))
+        self._is_current &= clock() - began < CONFIRM_AFTER_S  # otherwise another worker may have the item by now
         return bool(self.revision)
+
+    async def confirm(self, calls: UnaryKV) -> bool:
+        """Reads the item, unless a prompt response to the claim has had it. False: it has changed since the claim."""
+        if not self._is_current and (claimed := await read_item(calls, self.item.key, self.revision)) is not None:
+            self.item, self._is_current = claimed, True
+        return self._is_current
 
     async def remove(self) -> bool:
         """Removes the claimed item. False: the claim has ended, or the item was changed."""
@@ -74,18 +94,26 @@ class Delivery:
 
     async def _claim(self, also: Sequence[rpc.RequestOp]) -> None:
         free = [created_at(self.claim_key, 0), changed_at(self.item.key, self.item.mod_revision)]
-        await self._claim_with(free, [self._write_again(), *also], self._session.lease)
+        claim = partial(self._claim_with, free, [self._write_again(prev_kv=True), *also], self._session.lease)
+        try:
+            response = await claim()
+        except AnswerNotKeptError:  # the response with a large value was lost; that of a repetition is small
+            response = await claim()
+        if response.succeeded:
+            self.item.value, self.item.mod_revision = response.responses[1].response_put.prev_kv.value, self.revision
+            self._is_current = True
 
-    def _write_again(self) -> rpc.RequestOp:
-        return rpc.RequestOp(request_put=rpc.PutRequest(key=self.item.key, ignore_value=True))
+    def _write_again(self, *, prev_kv: bool = False) -> rpc.RequestOp:
+        return rpc.RequestOp(request_put=rpc.PutRequest(key=self.item.key, ignore_value=True, prev_kv=prev_kv))
 
-    async def _claim_with(self, free: list[rpc.Compare], writes: list[rpc.RequestOp], lease: int) -> None:
+    async def _claim_with(self, free: list[rpc.Compare], writes: list[rpc.RequestOp], lease: int) -> rpc.TxnResponse:
         key = self.claim_key
         response = await self._write(txn(free, [put(key, self._own, lease), *writes], [get(one(key))]))
         if response.succeeded:
             self.revision = response.header.revision
         elif (claim := found(response, 0)) is not None and claim.value == self._own:  # only the response was lost
             self.revision = claim.create_revision
+        return response
 
     async def _remove(self) -> None:
         key, claim = self.item.key, self.claim_key

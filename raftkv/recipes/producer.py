@@ -109,7 +109,8 @@ class Producer:
         self._writing.add_done_callback(self._after_write)
 
     async def _write_batch(self) -> None:
-        batch, behind = self._batch, len(self._waiting)
+        clock = asyncio.get_running_loop().time
+        batch, behind, began = self._batch, len(self._waiting), clock()
         try:
             await self._write()
         except Exception as error:  # noqa: BLE001   # the callers raise it
@@ -119,7 +120,8 @@ class Producer:
                     self._waiting.appendleft(each)
                 return
             _fail(batch, error)
-            if isinstance(error, UNREACHABLE_ERRORS):  # those behind it have waited for the cluster just as long
+            has_timed_out = isinstance(error, UNREACHABLE_ERRORS) and clock() - began > self._sessions.limit / 2
+            if has_timed_out:  # those behind it have waited for the cluster just as long
                 unsent = DeadlineExceededError(f"the item was not sent, because an earlier one has failed: {error}")
                 _fail([self._waiting.popleft() for _ in range(behind)], error if isinstance(error, ConnectError) else unsent)
 

@@ -22,7 +22,7 @@ from raftkv.recipes.acquisition import delete_after, take_turn
 from raftkv.recipes.arguments import DEFAULT_TTL_S, MAX_ATTEMPTS, RETRY_DELAY_S
 from raftkv.recipes.backlog import Backlog
 from raftkv.recipes.cancellation import Cancellable
-from raftkv.recipes.delivery import Delivery
+from raftkv.recipes.delivery import Delivery, read_item
 from raftkv.recipes.held import Held, describe
 from raftkv.recipes.producer import Addition, Producer
 from raftkv.recipes.protocol import UnaryKV
@@ -298,10 +298,9 @@ class Queue(Cancellable):
         name = name_of(item.key)
         attempts = await _attempts(calls, item, self._keys.undelivered + name)
         if self.retries.is_last(attempts):
-            if (dead := await _read_item(calls, item.key, item.mod_revision)) is not None:
-                await set_aside(
-                    calls, self._keys, dead, created_at(self._keys.claims + name, 0), failure_now(UNREPORTED, attempts)
-                )
+            if (dead := await read_item(calls, item.key, item.mod_revision)) is not None:
+                unclaimed = created_at(self._keys.claims + name, 0)
+                await set_aside(calls, self._keys, dead, unclaimed, failure_now(UNREPORTED, attempts))
             return None
         session.check(self.name)
         delivery = Delivery(self._sessions, session, item, self._keys, attempts)
@@ -309,8 +308,7 @@ class Queue(Cancellable):
             if not await delivery.claim(also):
                 backlog.contended = True
                 return None
-            if (claimed := await _read_item(calls, item.key, delivery.revision)) is not None:
-                delivery.item = claimed
+            if await delivery.confirm(calls):
                 return Job(self.name, session, delivery, self.retries)
         except BaseException as error:
             await delivery.take_back(error)
@@ -378,12 +376,6 @@ def _checked_ids(ids: Iterable[str] | None, count: int) -> Sequence[str | None]:
 
 def _only_items(key_values: Sequence[kv.KeyValue], folder: bytes) -> list[kv.KeyValue]:
     return [each for each in key_values if ITEM.fullmatch(each.key, len(folder))]
-
-
-async def _read_item(calls: UnaryKV, key: bytes, revision: int) -> kv.KeyValue | None:
-    """An item with its value; None: it was changed or removed after `revision`."""
-    stored = (await calls.range(one(key))).kvs
-    return stored[0] if stored and stored[0].mod_revision == revision else None
 
 
 async def _attempts(calls: UnaryKV, item: kv.KeyValue, undelivered: bytes) -> int:

@@ -104,7 +104,9 @@ class Sessions:
             try:
                 return await work(session)
             except LeaseNotFoundError:
-                session.expired()
+                # Outside of this task, because a loss does not cancel the task that announces it, which may be in a hold's block.
+                asyncio.get_running_loop().call_soon(session.expired)
+                await asyncio.sleep(0)
 
     def by_name[State](self, kind: type[State]) -> dict[str, State]:
         """State that all recipe objects of this client with one name share. Its users delete their entries."""

@@ -86,3 +86,10 @@ def test_a_thread_keeps_its_claim_after_a_refused_done_and_its_block_then_fails(
         (letter,) = queue.dead_letters()
         assert (letter.value, queue.qsize(), client.get(prefix + "result").version) == (b"caught", 0, 1)
         assert "a comparison is false" in queue.failure(letter).error
+
+
+async def test_large_and_empty_values_arrive_whole(client, prefix):
+    queue, values = client.queue(prefix + "q"), [os.urandom(1_400_000), b""]
+    for value in values:
+        await queue.put(value)
+    assert [await queue.get(), await queue.get()] == values

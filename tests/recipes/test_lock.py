@@ -348,3 +348,23 @@ def test_a_block_that_another_task_leaves_releases_the_lock() -> None:
             assert cluster.keys() == []
 
     simulate(scenario)
+
+
+def test_a_block_is_cancelled_if_its_own_call_finds_that_the_lease_was_revoked():
+    async def scenario(cluster):
+        async def work(sessions):
+            async with Lock(sessions, "outer") as held:
+                cluster.revoke(held.lease)
+                await Lock(sessions, "inner").acquire()
+                continued.append(True)
+
+        continued = []
+        async with client(cluster) as sessions:
+            with pytest.raises(LostError, match="outer"):
+                await work(sessions)
+            assert not continued
+            held = await Lock(sessions, "idle").acquire()
+            cluster.revoke(held.lease)
+            await Lock(sessions, "outside of a block").acquire()
+
+    simulate(scenario)

@@ -7,6 +7,7 @@ import pytest
 
 from raftkv.client import Delete, Put, Version
 from raftkv.errors import (
+    AnswerNotKeptError,
     ArgumentError,
     CompareFailedError,
     DeadlineExceededError,
@@ -55,11 +56,13 @@ def test_a_put_with_operations_is_not_repeated_while_it_is_in_doubt():
     async def _(_cluster, sessions, queue):
         await queue.put("opens the session")
         kv_of(sessions).lose_answers = 1
+        doubtful, behind = spawn(queue.put("x", success=[Put("note", "")])), spawn(queue.put("behind"))
         with pytest.raises(OutcomeUnknownError):
-            await queue.put("x", success=[Put("note", "")])
+            await doubtful
+        await behind
         kv_of(sessions).lose_answers = 1
         await queue.put("y")
-        assert (await drain(queue))[1:] == [b"x", b"y"]
+        assert (await drain(queue))[1:] == [b"x", b"behind", b"y"]
 
 
 def test_put_all_adds_all_items_in_one_revision_or_none():
@@ -144,6 +147,21 @@ def test_a_cancelled_get_puts_the_id_back_with_the_item():
                 await queue.get()
 
 
+def test_a_claim_whose_response_the_cluster_has_not_kept_still_delivers_the_value(monkeypatch):
+    @with_queue
+    async def _(cluster, _sessions, queue):
+        def forget(request, execute=cluster.txn):
+            response = execute(request)
+            if b"large" in response.SerializeToString():
+                raise AnswerNotKeptError
+            return response
+
+        await queue.put("large")
+        monkeypatch.setattr(cluster, "txn", forget)
+        job = await queue.claim()
+        assert (job.value, job.attempt) == (b"large", 1)
+
+
 def test_an_interrupted_get_needs_room_only_for_its_item(monkeypatch):
     @with_queue
     async def _(cluster, _sessions, queue):
@@ -210,6 +228,7 @@ def test_during_an_outage_a_put_does_not_wait_for_the_timeouts_of_all_earlier_on
             await asyncio.sleep(5)
             raise DeadlineExceededError
 
+        sessions.limit = 5
         monkeypatch.setattr(sessions.calls, "txn", unreachable)
         async with asyncio.timeout(11):
             results = await asyncio.gather(*(queue.put("x", id=str(n)) for n in range(50)), return_exceptions=True)

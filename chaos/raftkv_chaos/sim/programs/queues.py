@@ -164,7 +164,8 @@ class QueueModel(HoldModel):
     async def fenced_done(self, task: Task, whose: str, *, is_true: bool) -> None:
         if hold := self.find(task, whose):
             item = self.items[hold.held.value]
-            if is_true and self.is_live(hold):
+            was_live = self.is_live(hold)
+            if is_true and was_live:
                 item.is_finished = hold.released_itself = hold.task_knows = True
             hold.may_end = True  # a call that is cancelled or in doubt ends the claim
             options = self._fence("results", hold.held.value, is_true=is_true)
@@ -173,8 +174,9 @@ class QueueModel(HoldModel):
                 await self.call(task, hold.held, "done", raises=raises, **options)
             finally:
                 if not self.is_live(hold):
-                    hold.released_itself = True
+                    hold.released_itself |= was_live
                     hold.task_knows |= hold.task is task
+                    hold.failed_check |= hold.task is not task
             item.is_removed = True
 
     @action(0.5)

@@ -38,7 +38,7 @@ def _claims(request: TxnRequest, claim: bytes, item: bytes) -> bool:
     return (
         absent == Compare(key=claim, target=Compare.CREATE, create_revision=0)
         and unchanged == Compare(key=item, target=Compare.MOD, mod_revision=unchanged.mod_revision)
-        and request.success[1].request_put == PutRequest(key=item, ignore_value=True)
+        and request.success[1].request_put == PutRequest(key=item, ignore_value=True, prev_kv=True)
         and all(operation.HasField("request_delete_range") for operation in request.success[2:])
     )
 

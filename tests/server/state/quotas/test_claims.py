@@ -25,7 +25,7 @@ LEASE, ITEM, CLAIM = 7, b"/a/items/1", b"/a/claims/1"
 
 def claim(revision, name=b"1"):
     item, key = b"/a/items/" + name, b"/a/claims/" + name
-    again = rpc.RequestOp(request_put=rpc.PutRequest(key=item, ignore_value=True))
+    again = rpc.RequestOp(request_put=rpc.PutRequest(key=item, ignore_value=True, prev_kv=True))
     return txn([created_at(key, 0), changed_at(item, revision)], [put(key, b"w-1", LEASE), again], [get(one(key))])
 
 
