@@ -4,7 +4,7 @@
       load            etcdload (Go): runs one workload on a cluster and returns its statistics
       rounds          the workloads, on new clusters of all targets alternately
       single_client   one Go client beside many lists
-      python_clients  puts and locks of Python processes (python_client), beside kazoo on zookeeper
+      python_clients  puts, locks and queues of Python processes (python_client), beside kazoo on zookeeper
       failover        time from the loss of the leader to the next acknowledged write
       old_store       CPU time and memory of requests on large values, many versions and after churn (aged_store)
       large_store     one node with a large store: loading, a snapshot, a compaction, a start
