@@ -175,7 +175,7 @@ def test_the_stale_reads_of_workers_are_kept_or_the_check_fails(method, director
             (own,) = (file.parent for file in Path(short).glob("*/*.jsonl") if '"write"' in file.read_text())
             with pytest.raises(HistoryError, match=LOST):
                 load_history(own)
-    assert done.stdout.strip().endswith(expected), done.stderr
+    assert done.stdout.strip().partition(" (if they")[0].endswith(expected), done.stderr
 
 
 def test_only_a_recorder_with_a_directory_can_be_passed_to_another_process(tmp_path):

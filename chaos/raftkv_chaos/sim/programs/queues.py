@@ -64,6 +64,11 @@ class QueueModel(HoldModel):
         return self.use(client, "queue")(self.name, ttl=TTL_S, **self.program.options)
 
     async def prepare(self, judge: Task) -> None:
+        if self.program.seed % 2 and self.program.options["max_attempts"] == 1:  # begins with a dead letter
+            await self.put(judge, count=1, priority=0)
+            job = await self.call(judge, judge.recipe, "claim")
+            self._deliver(job.value)
+            await self.call(judge, job, "failed")
         await self.put(judge, count=self.program.seed % 3, priority=0)
 
     def may_work_together(self, holds: list[Hold]) -> bool:
@@ -169,6 +174,7 @@ class QueueModel(HoldModel):
                 item.is_finished = hold.released_itself = hold.task_knows = True
             hold.may_end = True  # a call that is cancelled or in doubt ends the claim
             options = self._fence("results", hold.held.value, is_true=is_true)
+            options["compare"].append(self.use(hold.held, "guard")())
             raises = (LostError,) if is_true else (LostError, CompareFailedError)
             try:
                 await self.call(task, hold.held, "done", raises=raises, **options)
@@ -179,7 +185,7 @@ class QueueModel(HoldModel):
                     hold.failed_check |= hold.task is not task
             item.is_removed = True
 
-    @action(0.5)
+    @action(1.5)
     async def remove_dead_letters(self, task: Task) -> None:
         for letter in await self.call(task, task.recipe, "dead_letters"):
             item = self.items[letter.value]
