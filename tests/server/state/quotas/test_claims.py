@@ -107,12 +107,23 @@ def test_exchanging_claims_for_other_keys_ends_at_a_multiple_of_the_quota(limits
     assert [row for row in machine.rows()[Table.STATE] if row.startswith(b"quota")] == [b"quota_claimed"]
 
 
-def test_items_of_a_producer_that_the_quota_does_not_limit_can_be_claimed(monkeypatch):
+def test_items_of_a_producer_that_the_quota_does_not_limit_can_be_claimed():
     machine = full(role="workers", max_keys=1)
-    monkeypatch.setattr(machine.machine.quotas, "roles", lambda user: [user])
-    assert machine.apply(claim=claim(2), user="workers").error is None
-    assert machine.apply(txn=txn([], [put(b"/a/items/%d" % number, b"") for number in range(2, 20)])).error is None
-    assert machine.apply(claim=claim(4, b"2"), user="workers").response.succeeded
+    for name in ("root", "workers"):
+        machine.apply(user_add=rpc.AuthUserAddRequest(name=name, options={"no_password": True}))
+        machine.apply(role_add=rpc.AuthRoleAddRequest(name=name))
+        machine.apply(user_grant_role=rpc.AuthUserGrantRoleRequest(user=name, role=name))
+    grant = {"key": b"/", "range_end": b"0", "permType": "READWRITE"}
+    machine.apply(role_grant_permission=rpc.AuthRoleGrantPermissionRequest(name="workers", perm=grant))
+    machine.apply(auth_enable=rpc.AuthEnableRequest())
+
+    def apply(user, **command):
+        return machine.apply(user=user, auth_revision=machine.machine.auth.revision, **command)
+
+    assert isinstance(apply("workers", txn=claim(2)).error, QuotaExceededError)
+    assert apply("workers", claim=claim(2)).error is None
+    assert apply("root", txn=txn([], [put(b"/a/items/%d" % number, b"") for number in range(2, 20)])).error is None
+    assert apply("workers", claim=claim(4, b"2")).response.succeeded
 
 
 @pytest.mark.parametrize(("first", "retry"), [("claim", "txn"), ("txn", "claim"), ("claim", "claim")])
