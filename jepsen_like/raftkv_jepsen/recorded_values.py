@@ -47,12 +47,16 @@ def to_json(value: Any, depth: int = 1) -> Any:  # noqa: PLR0911  (a table of ty
     if isinstance(value, Sequence) and not isinstance(value, (str, bytes, bytearray, memoryview)):
         return [to_json(each, depth + 1) for each in value]
     if is_dataclass(value) and not isinstance(value, type):
-        if not all(each.compare for each in fields(value)):
-            raise TypeError(
-                f"cannot record {value!r:.100}, which does not compare all fields: pass those that matter as a dict"
-            )
+        if not _compares_all_fields(value):
+            raise TypeError(f"cannot record {value!r:.100}, which may not compare all fields: pass those that matter as a dict")
         return _object({each.name: getattr(value, each.name) for each in fields(value)}, depth + 1)
     return _scalar(value)
+
+
+def _compares_all_fields(value: Any) -> bool:
+    """False for an `__eq__` that `dataclass` has not generated, because equal values could then record as different."""
+    code = getattr(type(value).__eq__, "__code__", None)
+    return (code is None or code.co_qualname.startswith("__create_fn__")) and all(each.compare for each in fields(value))
 
 
 def _scalar(value: object) -> str | float:  # noqa: PLR0911  (a table of types)

@@ -287,3 +287,16 @@ def test_calls_of_workers_count_whenever_the_parent_creates_or_drops_its_recorde
     (tmp_path / "rounds.py").write_text(ROUNDS)
     done = subprocess.run([sys.executable, "rounds.py", program], cwd=tmp_path, capture_output=True, text=True, check=True)
     assert (done.stdout.split(), done.stderr) == (verdicts.split(), "")
+
+
+def test_a_dataclass_with_its_own_equality_is_refused():
+    @dataclass
+    class Reading:  # noqa: PLW1641
+        value: int
+        at: int
+
+        def __eq__(self, other):
+            return self.value == other.value
+
+    with pytest.raises(TypeError, match="pass those that matter as a dict"):
+        write_and_read(Recorder(), Reading(1, 1), Reading(1, 2))

@@ -7,7 +7,7 @@ done twice          the write of a fenced `done` was committed twice, or its ite
 not atomic          an item was added without the write of its `put`, or against a false comparison
 task dropped        a `put` was refused for an id that no item can have had
 wrong order         the items of one call, or of concurrent calls of one task, are not in the order of the calls
-limit ignored       a claim has outlasted `time_limit`
+limit ignored       a claim has exceeded `time_limit`
 """
 
 import asyncio
