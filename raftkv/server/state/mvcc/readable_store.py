@@ -13,6 +13,7 @@ from collections.abc import Callable, Generator
 from raftkv.errors import CompactedError
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import RangeRequest, RangeResponse
+from raftkv.pb.space import MeasureSpaceRequest, MeasureSpaceResponse
 from raftkv.server.encoding.kv import create_revision_and_version, plain_get_response
 from raftkv.server.state.mvcc.events import EventSelector, read_events
 from raftkv.server.state.mvcc.hashing import KeyValueHash, hash_history, hash_tables
@@ -24,6 +25,7 @@ from raftkv.server.state.mvcc.ranges import read_few, read_key, read_range
 from raftkv.server.state.mvcc.read_view import MeteredView, ReadView, take_rows
 from raftkv.server.state.mvcc.response_data import UNLIMITED, ResponseData
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork, begin
+from raftkv.server.state.mvcc.space import measure_space
 from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import Overlay
 
@@ -168,6 +170,11 @@ class ReadableStore:
         """The bytes and the number of the live keys in [first, end). Values count, revisions do not."""
         read_view = self.read_view()
         return _released(read_view, measure(read_view, first, end))
+
+    def measure_space(self, request: MeasureSpaceRequest) -> MeasureSpaceResponse | SlicedWork[MeasureSpaceResponse]:
+        """One page of the sizes of a range by directory, as `size_in_use` counts them."""
+        read_view = self.read_view()
+        return begin(_released(read_view, measure_space(read_view, request)))
 
     def read_view(self) -> ReadView:
         """The store at the current revision, for reads that no request expresses. Use it at once, or pin it, and release it in the end."""
