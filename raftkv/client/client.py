@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Self
 from google.protobuf.message import Message
 
 from raftkv.client import threads
-from raftkv.client.admin_methods import AuthMethods, ClusterMethods, QuotaMethods
+from raftkv.client.admin_methods import QUOTA_LIST, AuthMethods, ClusterMethods, QuotaMethods
 from raftkv.client.environment import AMBIGUOUS_DEFAULT, complete, is_default_ambiguous
 from raftkv.client.exit_handlers import HELD_LEASES, REVOKE_TIMEOUT_S
 from raftkv.client.forked import keep_in_child, load
@@ -33,6 +33,7 @@ from raftkv.client.transport.retry import CLIENT_ID_BYTES
 from raftkv.client.watch import WatchMethods
 from raftkv.errors import ArgumentError, ClientClosedError, ConfigError, RaftKVError
 from raftkv.pb import rpc
+from raftkv.pb.quota import ListQuotasRequest, ListQuotasResponse
 from raftkv.pb.update import UpdateRequest, UpdateResponse
 from raftkv.recipes.arguments import check_function, seconds, ttl, whole
 from raftkv.recipes.sessions import Sessions
@@ -145,6 +146,7 @@ class Client(
         store = WaitingKV(self)
         self._sessions = Sessions(store, self._get_dispatcher)
         self._sessions.update = self._update_on_raftkv
+        self._sessions.list_quotas = self._quotas_on_raftkv
         self._sessions.rng = self._rng
         self._sessions.key_owners = store.owners
         self._sessions.start_thread = threads.start_callback
@@ -166,6 +168,9 @@ class Client(
 
     async def _update_on_raftkv(self, request: UpdateRequest) -> UpdateResponse | None:
         return await self.call(UPDATE, request) if self._get_dispatcher().kind is ServerKind.RAFTKV else None
+
+    async def _quotas_on_raftkv(self) -> ListQuotasResponse | None:
+        return await self.call(QUOTA_LIST, ListQuotasRequest()) if self._get_dispatcher().kind is ServerKind.RAFTKV else None
 
     def _is_connected(self) -> bool:
         return self._dispatcher is not None and self._dispatcher.connection.endpoint is not None

@@ -70,12 +70,14 @@ class ListQuotasRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class ListQuotasResponse(_message.Message):
-    __slots__ = ("header", "quotas")
+    __slots__ = ("header", "quotas", "admits_claims")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     QUOTAS_FIELD_NUMBER: _ClassVar[int]
+    ADMITS_CLAIMS_FIELD_NUMBER: _ClassVar[int]
     header: _rpc_pb2.ResponseHeader
     quotas: _containers.RepeatedCompositeFieldContainer[QuotaStatus]
-    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., quotas: _Optional[_Iterable[_Union[QuotaStatus, _Mapping]]] = ...) -> None: ...
+    admits_claims: bool
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., quotas: _Optional[_Iterable[_Union[QuotaStatus, _Mapping]]] = ..., admits_claims: _Optional[bool] = ...) -> None: ...
 
 class RemoveQuotaRequest(_message.Message):
     __slots__ = ("prefix", "role")

@@ -13,14 +13,29 @@ from functools import partial
 from math import isinf
 from typing import Any
 
-from raftkv.errors import AnswerNotKeptError, DeadlineExceededError, LeaseNotFoundError, QuotaExceededError
+from raftkv.errors import (
+    AnswerNotKeptError,
+    DeadlineExceededError,
+    LeaseNotFoundError,
+    NoSpaceError,
+    QuotaExceededError,
+    RecipeError,
+)
 from raftkv.pb import kv, rpc
+from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.protocol import UnaryKV
 from raftkv.recipes.queue_keys import CLAIM_MARK, QueueKeys, id_of, name_of
 from raftkv.recipes.requests import changed_at, created_at, delete, found, get, has_value, nested, one, put, txn
 from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.waiters import CONFIRM_AFTER_S
+
+CHECK_QUOTAS_EVERY_S = 1.0
+UNSAFE_GET = (
+    "`get` could lose an item under the quota of {prefix!r} while a member runs 0.9 or is unreachable; the item stays in the "
+    "queue. Use `take`, or start all members with this version"
+)
+_LOG = ClientLogger("undo", quiet=False)
 
 
 async def read_item(calls: UnaryKV, key: bytes, revision: int) -> kv.KeyValue | None:
@@ -69,12 +84,26 @@ class Delivery:
 
     async def remove(self) -> bool:
         """Removes the claimed item. False: the claim has ended, or the item was changed."""
+        await self._check_quotas()
         await self._run(self._remove)
         return self._removed
 
     async def take_back(self, failure: BaseException | None = None) -> None:
         """Leaves the item in the queue as it was before `claim`. `failure`: what has ended the worker's call."""
         await self._sessions.undo(self._take_back, f"the return of {self.item.key!r} to its queue", failure)
+
+    async def _check_quotas(self) -> None:
+        """Raises RecipeError if a quota could reject `_restore`, because producers may take the item's room at once."""
+        sessions, now = self._sessions, asyncio.get_running_loop().time()
+        if now < sessions.quotas_checked_until or sessions.list_quotas is None:
+            return
+        listed = await sessions.list_quotas()
+        quotas = [] if listed is None or listed.admits_claims else [each.quota for each in listed.quotas]
+        prefixes = [quota.prefix for quota in quotas if quota.HasField("max_keys") or quota.HasField("max_bytes")]
+        for prefix in filter(self.item.key.startswith, prefixes):
+            raise RecipeError(UNSAFE_GET.format(prefix=prefix.decode(errors="replace")))
+        if not prefixes:
+            sessions.quotas_checked_until = now + CHECK_QUOTAS_EVERY_S
 
     async def _run(self, step: Callable[[], Coroutine[Any, Any, None]]) -> None:
         limit = self._sessions.limit
@@ -140,16 +169,20 @@ class Delivery:
         if (item_id := id_of(self._name)) is not None:
             index = self.keys.index(item_id)
             restore.append(nested(txn([created_at(index, 0)], [put(index, self._name)])))
-        lease = self._session.lease
+        lease, warned = self._session.lease, False
         while True:
             try:
                 await self._claim_with(absent, restore, lease)
+                break
             except LeaseNotFoundError:  # the session has ended
                 lease = (await retry_until_known(lambda: self._sessions.calls.grant(self._session.ttl))).ID
-                continue
-            except QuotaExceededError:  # the cluster admits no claims above a quota, but the item alone may fit
-                self.revision = (await self._write(txn(absent, restore[:1]))).header.revision
-            break
+            except (NoSpaceError, QuotaExceededError) as error:
+                if not warned:
+                    _LOG.error(
+                        "an interrupted get holds %r until there is room; do not end this process: %s", self.item.key, error
+                    )
+                warned = True
+                await asyncio.sleep(RETRY_INTERVAL_S)
         self._removed, self._version = False, 1
 
     async def _unclaim(self) -> None:

@@ -14,6 +14,7 @@ from random import Random
 from typing import Any, NoReturn
 
 from raftkv.errors import ClientClosedError, HeldAlreadyError, LeaseNotFoundError, RaftKVError
+from raftkv.pb.quota import ListQuotasResponse
 from raftkv.pb.update import UpdateRequest, UpdateResponse
 from raftkv.recipes.contenders import Owners
 from raftkv.recipes.log import ClientLogger
@@ -49,6 +50,10 @@ class Sessions:
         """Returns whether the cluster has responded since the last failure."""
         self.update: Callable[[UpdateRequest], Awaitable[UpdateResponse | None]] | None = None
         """Sends an atomic update, as `calls` would. It returns None if the server is not raftkv."""
+        self.list_quotas: Callable[[], Awaitable[ListQuotasResponse | None]] | None = None
+        """As `update`."""
+        self.quotas_checked_until = -inf
+        """Until this time of the event loop, no quota needs to be checked before a `get`."""
         self.rng = Random(0)  # noqa: S311 (no secret)
         """For pauses. A client replaces it with its own."""
         self.cache_backoff = SharedBackoff()
@@ -214,7 +219,7 @@ class Sessions:
                 while self._tasks:
                     await asyncio.wait(list(self._tasks))
         for what, _ in self._undoing.values():
-            _LOG.error("%s may have failed: the client has ended while the cluster was unreachable", what)
+            _LOG.error("%s may have failed: the client has ended before the cluster accepted it", what)
         self._undoing.clear()
         for task in self._tasks:
             task.cancel()

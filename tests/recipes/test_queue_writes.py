@@ -14,6 +14,7 @@ from raftkv.errors import (
     DuplicateItemError,
     LeaseNotFoundError,
     LostError,
+    NoSpaceError,
     OutcomeUnknownError,
     QuotaExceededError,
     RequestTooLargeError,
@@ -162,19 +163,21 @@ def test_a_claim_whose_response_the_cluster_has_not_kept_still_delivers_the_valu
         assert (job.value, job.attempt) == (b"large", 1)
 
 
-def test_an_interrupted_get_needs_room_only_for_its_item(monkeypatch):
+@pytest.mark.parametrize("refusal", [QuotaExceededError(b"q/"), NoSpaceError()])
+def test_an_interrupted_get_keeps_its_item_until_there_is_room(monkeypatch, caplog, refusal):
     @with_queue
     async def _(cluster, _sessions, queue):
-        def admit_one_key(request, execute=cluster.txn):
-            if sum(each.HasField("request_put") for each in request.success) > 1:
-                raise QuotaExceededError(b"q/")
-            return execute(request)
+        def refuse(_request):
+            raise refusal
 
         await queue.put("x")
         job = await queue._get(0)
-        monkeypatch.setattr(cluster, "txn", admit_one_key)
-        await job._take_back()
-        assert await queue.qsize() == 1
+        with monkeypatch.context() as full:
+            full.setattr(cluster, "txn", refuse)
+            await job._take_back()
+            await asyncio.sleep(60)
+        assert await queue.get(5) == b"x"
+        assert caplog.text.count("until there is room") == 1
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -12,7 +12,7 @@ from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.metadata import request_id
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.rpc.quota_limiter import QuotaLimiter
-from raftkv.server.state.command import REMOVE_QUOTA, SET_QUOTA, body
+from raftkv.server.state.command import CLAIM, REMOVE_QUOTA, SET_QUOTA, body
 from raftkv.server.state.quotas import QuotaKey
 
 SERVICE = "/raftkv.v1.Quotas/"
@@ -66,7 +66,8 @@ class QuotasService:
 
         def work() -> pb.ListQuotasResponse:
             seen = [name for name in self._tenant_quotas.quotas if self._may_see(call, name[0])]
-            return pb.ListQuotasResponse(header=self._header(), quotas=[self._status(name) for name in seen])
+            admits = self._replica.known_commands.by_all(CLAIM, is_in_log=self._tenant_quotas.has_claimed)
+            return pb.ListQuotasResponse(header=self._header(), quotas=map(self._status, seen), admits_claims=admits)
 
         return self._replica.read(work)
 

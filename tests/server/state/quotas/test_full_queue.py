@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 from raftkv.client import Client
-from raftkv.errors import QuotaExceededError
+from raftkv.errors import QuotaExceededError, RecipeError
 from raftkv.testing import Cluster
 
 
@@ -93,3 +93,24 @@ async def test_a_quota_of_the_claims_alone_limits_them(endpoints):
         async with queue.take(0):
             with pytest.raises(QuotaExceededError):
                 await queue.claim(0)
+
+
+async def test_get_refuses_under_a_quota_that_could_reject_the_return_of_its_item():
+    with Cluster(3) as cluster:
+        cluster.nodes[2].kill()
+        async with Client(cluster.endpoints) as client:
+            queue, unlimited = client.queue("limited"), client.queue("unlimited")
+            await queue.put_all(["a", "b"])
+            await unlimited.put("c")
+            await client.quota_set("limited/", max_keys=100)
+            await client.quota_set("unlimited/", max_watches=100)
+            assert await unlimited.get(0) == b"c"
+            with pytest.raises(RecipeError, match="Use `take`"):
+                await queue.get(0)
+            async with queue.take(0) as job:
+                assert (job.value, job.attempt) == (b"a", 1)
+            cluster.nodes[2].start()
+            async with asyncio.timeout(30):
+                while await queue.qsize():
+                    with suppress(RecipeError):
+                        assert await queue.get(0) == b"b"
