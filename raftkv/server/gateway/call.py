@@ -31,8 +31,10 @@ from raftkv.server.gateway.responses import (
 )
 from raftkv.server.gateway.routes import GatewayRoute
 from raftkv.server.gateway.status import HTTP_STATUS, error_body, error_line
+from raftkv.server.http2.http1_bridge import Http1Bridge
 from raftkv.server.http2.options import Hooks
-from raftkv.server.rpc.method import Call, Kind, RpcResponse
+from raftkv.server.http2.protocol_detector import ProtocolDetector
+from raftkv.server.rpc.method import Call, ConnectedClient, Kind, RpcResponse
 from raftkv.wire import too_large
 
 LARGE_BYTES: Final = 32 * 1024
@@ -61,6 +63,7 @@ class GatewayCall:
         self._request = request
         self._dependencies = dependencies
         self._loop = asyncio.get_running_loop()
+        self._handler_call = new_call(self._method.path, request)
         self._response: StreamResponse | None = None
         """The response, once it has started."""
         self._handling = False
@@ -83,6 +86,8 @@ class GatewayCall:
         try:
             return Code.OK, await self._call()
         except RequestError as error:
+            if self._dependencies.hooks.failed is not None:
+                self._dependencies.hooks.failed(self._handler_call, error)
             return error.code, await self._fail(drop_frames(error))
         except asyncio.CancelledError:
             task = asyncio.current_task()
@@ -103,7 +108,8 @@ class GatewayCall:
             check_origin(headers)
         wait_s = timeout_s(headers)
         deadline = None if wait_s is None else self._loop.time() + wait_s
-        call = Call(self._method.path, metadata(headers), deadline, _peer(self._request))
+        call = self._handler_call
+        call.metadata, call.deadline = metadata(headers), deadline
         handle = self._unary if self._method.kind is Kind.UNARY else self._stream
         timeout = asyncio.timeout_at(deadline)
         try:
@@ -277,6 +283,20 @@ class JsonRequestIterator:
             return None if text is None else await self._read(text)
         except JsonError:
             return None
+
+
+def new_call(path: str, request: BaseRequest) -> Call:
+    """Returns a call with the client's address and connection, and without metadata."""
+    return Call(path, peer=_peer(request), client=connected_client(request))
+
+
+def connected_client(request: BaseRequest) -> ConnectedClient | None:
+    """Returns the connection of a request, or None if it has closed."""
+    transport = request.transport
+    if isinstance(transport, Http1Bridge):
+        return transport.client
+    protocol = None if transport is None else transport.get_protocol()
+    return protocol.client if isinstance(protocol, ProtocolDetector) else None
 
 
 def _peer(request: BaseRequest) -> str:

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from aiohttp.web import BaseRequest, Response, Server, StreamResponse
 
-from raftkv.server.gateway.call import CallDependencies, GatewayCall
+from raftkv.server.gateway.call import CallDependencies, GatewayCall, connected_client
 from raftkv.server.gateway.headers import cors_headers
 from raftkv.server.gateway.hosts import HostCheck
 from raftkv.server.gateway.paths import current_path
@@ -120,6 +120,8 @@ class Gateway:
         assert task is not None
         self._calls[request.protocol] = task
         self._idle.clear()
+        if (client := connected_client(request)) is not None:
+            client.requests += 1
         try:
             return await self._dispatch(request)
         except ConnectionError:

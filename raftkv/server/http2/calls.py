@@ -31,7 +31,7 @@ from raftkv.server.http2.options import Hooks, ServerOptions
 from raftkv.server.http2.routing import Route
 from raftkv.server.http2.status import StatusBlocks, trailers
 from raftkv.server.http2.stream import Stream
-from raftkv.server.rpc.method import Call, RpcResponse
+from raftkv.server.rpc.method import Call, ConnectedClient, RpcResponse
 from raftkv.server.rpc.stream_handler import close_after
 from raftkv.wire import MessageReader
 
@@ -52,6 +52,7 @@ class CallTransport(Protocol):
     blocks: StatusBlocks
     peer: str
     identity: str
+    client: ConnectedClient
     buffered: int
     """Bytes of requests in memory, for all calls of the connection."""
     load: ServerLoad
@@ -81,6 +82,7 @@ class ServerCall(ABC):
     __slots__ = (
         "_client_has_read",
         "_handler_bytes",
+        "_handler_call",
         "_held",
         "_metadata",
         "_reader",
@@ -102,6 +104,7 @@ class ServerCall(ABC):
         """Bytes of this call in the transport's `buffered`."""
         self._handler_bytes = 0
         """Size of a large request that the handler has. It stays in memory until the response."""
+        self._handler_call: Call | None = None
         self._result: asyncio.Future[Any] | Reply[Any] | None = None
         self._client_has_read: asyncio.Future[None] | None = None
         self.deadline = deadline
@@ -147,6 +150,8 @@ class ServerCall(ABC):
         if stream.receiver is not self:
             return
         stream.receiver = None
+        if self._handler_call is not None and transport.hooks.failed is not None:
+            transport.hooks.failed(self._handler_call, error)
         self._release()
         if not stream.headers_sent:
             transport.send_error(stream, transport.blocks.error(error.code, str(error), more=error.metadata))
@@ -308,6 +313,7 @@ class ServerCall(ABC):
         self._transport.buffered -= self._held
         self._transport.load.request_bytes -= self._held + self._handler_bytes
         self._held = self._handler_bytes = 0
+        self._handler_call = None  # that of a stream refers to this object
         self._reader = None
 
     def _parse(self, body: bytes) -> Message:
@@ -318,7 +324,10 @@ class ServerCall(ABC):
 
     def _call(self, body: bytes = b"") -> Call:
         transport = self._transport
-        return Call(self._route.method.path, self._metadata, self.deadline, transport.peer, transport.identity, body)
+        call = Call(self._route.method.path, self._metadata, self.deadline, transport.peer, transport.identity, body)
+        call.client = transport.client
+        self._handler_call = call
+        return call
 
 
 def encoded(response: RpcResponse) -> bytes:

@@ -37,6 +37,7 @@ class Http1Bridge(asyncio.Transport):
         """`connection` has the addresses and the certificate of the client."""
         super().__init__()
         self._transport = transport
+        self.client = transport.client
         self._stream = stream
         self._protocol = protocol
         self._connection = connection

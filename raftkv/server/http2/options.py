@@ -4,9 +4,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from raftkv.errors import Code, ConfigError
+from raftkv.errors import Code, ConfigError, RequestError
 from raftkv.server.http2.frames import DEFAULT_WINDOW
-from raftkv.server.rpc.method import RpcMethod
+from raftkv.server.rpc.method import Call, RpcMethod
 
 MIB: Final = 1 << 20
 
@@ -71,12 +71,14 @@ class ServerOptions:
 
 @dataclass(slots=True)
 class Hooks:
-    """Callbacks for metrics. They run on the event loop during a call and must be fast."""
+    """Callbacks for metrics and audit lines. They run on the event loop during a call and must be fast."""
 
     started: Callable[[RpcMethod], None] | None = None
     """A call of a known method has started."""
     handled: Callable[[RpcMethod, Code, float], None] | None = None
     """A call has ended, with its code and duration in seconds. Called once for each started call."""
+    failed: Callable[[Call, RequestError], None] | None = None
+    """A call ends with an error."""
     received: Callable[[int], None] | None = None
     """Bytes of one read from a connection."""
     sent: Callable[[int], None] | None = None

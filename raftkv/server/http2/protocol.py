@@ -25,7 +25,7 @@ from raftkv.server.http2.stream import Stream
 from raftkv.server.http2.streaming import StreamingCall
 from raftkv.server.http2.unary import ServerStreamCall, UnaryServerCall
 from raftkv.server.rpc.metadata import DISCONNECT_GRACE
-from raftkv.server.rpc.method import Kind
+from raftkv.server.rpc.method import ConnectedClient, Kind
 from raftkv.server.threshold import Threshold
 from raftkv.tcp_keepalive import disable_keepalive
 from raftkv.tls.names import common_name
@@ -71,6 +71,7 @@ class GrpcProtocol(asyncio.Protocol):
         self.buffered = 0
         self._loop = asyncio.get_running_loop()
         self.now = self._loop.time
+        self.client = ConnectedClient("", self.now())
         self.load = shared.load
         self._connection = ServerConnection(shared.options, self._accept, self.now, shared.load)
         self._outbox = self._connection.outbox
@@ -95,9 +96,9 @@ class GrpcProtocol(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Called when the client has sent the HTTP/2 preface or negotiated h2."""
         self._transport = cast("asyncio.Transport", transport)  # uvloop's transports do not inherit from asyncio's
-        self.peer = _address(transport.get_extra_info("peername"))
+        self.peer = self.client.address = peer_address(transport.get_extra_info("peername"))
         if self.options.trust_common_names:
-            self.identity = common_name(transport.get_extra_info("peercert"))
+            self.identity = self.client.user = common_name(transport.get_extra_info("peercert"))
         self._shared.connections.add(self)
         self._alive_timer = self._loop.call_later(self.options.handshake_seconds, self._check_handshake)
         self._connection.start()
@@ -241,6 +242,8 @@ class GrpcProtocol(asyncio.Protocol):
         if isinstance(route, NotGrpc):
             self._accept_http1(stream, head, volatile)
             return
+        self.client.uses_grpc = True
+        self.client.requests += 1
         kind = route.method.kind
         if kind is Kind.UNARY:
             call: ServerCall = UnaryServerCall(self, stream, route, None)
@@ -460,7 +463,8 @@ def _write(transport: asyncio.Transport, outbox: Outbox) -> int:
     return written + size
 
 
-def _address(peername: Any) -> str:
+def peer_address(peername: Any) -> str:
+    """Returns `ip:port`, with brackets around an IPv6 address."""
     if isinstance(peername, tuple) and len(peername) >= 2:
         host, port = peername[:2]
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

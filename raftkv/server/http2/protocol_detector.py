@@ -15,8 +15,9 @@ from typing import cast
 import structlog
 
 from raftkv.server.http2.frames import PREFACE
-from raftkv.server.http2.protocol import GrpcProtocol
+from raftkv.server.http2.protocol import GrpcProtocol, peer_address
 from raftkv.server.http2.server_context import ServerContext
+from raftkv.server.rpc.method import ConnectedClient
 from raftkv.tcp_keepalive import enable_keepalive
 from raftkv.tls import ServerTLS
 from raftkv.tls.log_throttle import LogThrottle
@@ -110,6 +111,8 @@ class ProtocolDetector(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._http1: asyncio.Protocol | None = None
         self.handshake: asyncio.Task[None] | None = None
+        self.client: ConnectedClient | None = None
+        """None during the TLS handshake."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Called after the TLS handshake, if there is one."""
@@ -118,6 +121,7 @@ class ProtocolDetector(asyncio.Protocol):
         if not self._limiter.admit(self) or not self._is_allowed(transport):
             self._transport.abort()
             return
+        self.client = ConnectedClient(peer_address(transport.get_extra_info("peername")), asyncio.get_running_loop().time())
         if (connection := transport.get_extra_info("socket")) is not None:
             enable_keepalive(connection)
         tls = transport.get_extra_info("ssl_object")
@@ -157,6 +161,7 @@ class ProtocolDetector(asyncio.Protocol):
     def _start_http2(self, transport: asyncio.Transport) -> None:
         self._stop_timer()
         protocol = GrpcProtocol(self._limiter.shared, self.release)
+        self.client = protocol.client
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
         if self._early:

@@ -7,7 +7,7 @@ from raftkv.server.http2.options import Hooks, ServerOptions
 from raftkv.server.http2.protocol import CLOSE_DELAY_SECONDS
 from raftkv.server.http2.protocol_detector import ConnectionLimiter, ProtocolDetector
 from raftkv.server.http2.server_context import ProtocolFactory, ServerContext
-from raftkv.server.rpc.method import RpcMethod
+from raftkv.server.rpc.method import ConnectedClient, RpcMethod
 from raftkv.tls import ServerTLS, TLSListener
 
 
@@ -34,6 +34,11 @@ class GrpcServer:
     def connections(self) -> int:
         """The number of open connections, including those in their TLS handshake."""
         return len(self._limiter)
+
+    @property
+    def clients(self) -> list[ConnectedClient]:
+        """The open connections, without those in their TLS handshake."""
+        return [detector.client for detector in self._limiter.connections if detector.client is not None]
 
     async def listen(self, host: str, port: int, *, tls: ServerTLS | None = None) -> int:
         """Listens on an address. Returns the port, which the system chooses if `port` is 0. Raises OSError.

@@ -58,6 +58,7 @@ class PeerMethod(IntEnum):
     RECEIVES_SNAPSHOT = 14
     HASH_TABLES = 15
     LEADER_PRIORITY = 16
+    LIST_CLIENTS = 17
 
 
 @dataclass(frozen=True, slots=True)

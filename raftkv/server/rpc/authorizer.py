@@ -37,7 +37,10 @@ class Authorizer:
         """
         token = _token(call)
         if token is not None:
-            return self._tokens.auth_info(token, revision=self._auth.revision, applied=self._machine.applied_index)
+            auth_info = self._tokens.auth_info(token, revision=self._auth.revision, applied=self._machine.applied_index)
+            if call.client is not None:
+                call.client.user = auth_info.user
+            return auth_info
         if call.identity and FOREIGN_GATEWAY not in call.metadata:
             return AuthInfo(call.identity, self._auth.revision)
         return None

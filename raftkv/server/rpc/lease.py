@@ -260,6 +260,8 @@ class _KeepAlives(StreamHandler):
                 return
             response = rpc.LeaseKeepAliveResponse(ID=lease_id, TTL=reply.result())
             replica = self._service.replica
+            if self._call.client is not None:
+                self._call.client.renewed(lease_id, replica.machine.lessor.exists)
             self._response_stream.send(replica.encoded_header(replica.store.revision) + response.SerializeToString())
         del pending[:sent]
         if not pending and self._ended is not None:

@@ -43,6 +43,34 @@ class Kind(Enum):
     BIDI = "bidirectional stream"
 
 
+class ConnectedClient:
+    """What one connection has done, for `raftkv client list`."""
+
+    __slots__ = ("_lease_limit", "address", "connected_at", "leases", "requests", "user", "uses_grpc", "watches")
+
+    def __init__(self, address: str, connected_at: float) -> None:
+        """`connected_at` is on the event loop's clock."""
+        self.address = address
+        self.connected_at = connected_at
+        self.user = ""
+        self.uses_grpc = False
+        self.requests = 0
+        self.watches = 0
+        self.leases: set[int] = set()
+        """The leases that it has renewed. Some may have ended."""
+        self._lease_limit = 0
+
+    def renewed(self, lease_id: int, exists: Callable[[int], bool]) -> None:
+        """Adds a lease. Ended leases are dropped whenever the set has doubled, so they cannot pile up."""
+        if len(self.leases) > self._lease_limit:
+            self.drop_ended_leases(exists)
+        self.leases.add(lease_id)
+
+    def drop_ended_leases(self, exists: Callable[[int], bool]) -> None:
+        self.leases = set(filter(exists, self.leases))
+        self._lease_limit = 2 * len(self.leases)
+
+
 @dataclass(slots=True)
 class Call:
     """One call in progress."""
@@ -65,6 +93,8 @@ class Call:
     """
     response_stream: ResponseStream | None = None
     """Set for BIDI calls."""
+    client: ConnectedClient | None = None
+    """The connection that the call came on."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from raftkv.clock import TokenBucket
 from raftkv.errors import QuotaExceededError
 from raftkv.pb.quota import Quota
 from raftkv.pb.rpc import DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, WatchCreateRequest
+from raftkv.pb.space import MeasureSpaceRequest
 from raftkv.pb.update import UpdateRequest
 from raftkv.server.rpc.method import Call, RpcMethod
 from raftkv.server.state.quotas import PrefixSet, QuotaKey, TenantQuotas
@@ -117,8 +118,11 @@ class QuotaLimiter:
         return QuotaExceededError(*name, what=what, limit=limit, used=used, more=1)
 
 
+_NO_QUOTAS: Final[list[QuotaKey]] = []
+
+
 class WatchCounter:
-    """Counts the watches of one stream. Implements raftkv.server.watch.stream.WatchObserver."""
+    """Counts the watches of one stream, by quota and connection. Implements raftkv.server.watch.stream.WatchObserver."""
 
     __slots__ = ("_call", "_counted", "_quota_limiter")
 
@@ -130,12 +134,17 @@ class WatchCounter:
 
     def count(self, watch_id: int, request: WatchCreateRequest) -> None:
         self.ended(watch_id)
+        self._counted[watch_id] = _NO_QUOTAS
+        if self._call.client is not None:
+            self._call.client.watches += 1
         if self._quota_limiter.limits_watches:
             names = self._counted[watch_id] = self._quota_limiter.watch_quotas(request, self._call)
             for name in names:
                 self._quota_limiter.watches[name] += 1
 
     def ended(self, watch_id: int) -> None:
+        if watch_id in self._counted and self._call.client is not None:
+            self._call.client.watches -= 1
         watches = self._quota_limiter.watches
         for name in self._counted.pop(watch_id, []):
             watches[name] -= 1
@@ -160,7 +169,7 @@ def with_quota_limits(method: RpcMethod, quota_limiter: QuotaLimiter) -> RpcMeth
     return replace(method, handler=counted)
 
 
-def _own_key(request: RangeRequest | PutRequest | DeleteRangeRequest) -> Iterable[bytes]:
+def _own_key(request: RangeRequest | PutRequest | DeleteRangeRequest | MeasureSpaceRequest) -> Iterable[bytes]:
     return (request.key,)
 
 
@@ -188,4 +197,5 @@ _KEYS: Final[Mapping[str, Callable[[Any], Iterable[bytes]]]] = {
     "/etcdserverpb.KV/DeleteRange": _own_key,
     "/etcdserverpb.KV/Txn": _txn_keys,
     "/raftkv.v1.Updates/Update": _update_keys,
+    "/raftkv.v1.Space/Measure": _own_key,
 }

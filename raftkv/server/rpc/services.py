@@ -8,6 +8,7 @@ from raftkv.server.replica.pending_quorum_calls import PendingQuorumCalls
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.auth import AuthService
 from raftkv.server.rpc.authentication import Authentication
+from raftkv.server.rpc.clients import ClientsService
 from raftkv.server.rpc.cluster import ClusterService
 from raftkv.server.rpc.election import ElectionService
 from raftkv.server.rpc.health import HealthService
@@ -19,13 +20,14 @@ from raftkv.server.rpc.lighthouse import LighthouseService
 from raftkv.server.rpc.lock import LockService
 from raftkv.server.rpc.loopback import LoopbackClient
 from raftkv.server.rpc.maintenance import MaintenanceService
-from raftkv.server.rpc.method import RpcMethod
+from raftkv.server.rpc.method import ConnectedClient, RpcMethod
 from raftkv.server.rpc.owners import OwnersService
 from raftkv.server.rpc.quota_limiter import QuotaLimiter, with_quota_limits
 from raftkv.server.rpc.quotas import QuotasService
 from raftkv.server.rpc.range_stream import RangeStreamService
 from raftkv.server.rpc.reflection import reflection_services
 from raftkv.server.rpc.rendezvous import RendezvousService
+from raftkv.server.rpc.space import SpaceService
 from raftkv.server.rpc.updates import PATH as UPDATE_PATH
 from raftkv.server.rpc.updates import UpdatesService, check_update
 from raftkv.server.rpc.watch import WatchService, WatchSettings
@@ -44,6 +46,7 @@ def services(
     rng: Random,
     max_connections: int = 10_000,
     leader_ahead_s: Callable[[], float] = lambda: 0.0,
+    connected_clients: Callable[[], list[ConnectedClient]] = list,
 ) -> list[RpcMethod]:
     """Returns all methods, wrapped in the interceptors."""
     authorizer = authentication.authorizer
@@ -75,7 +78,9 @@ def services(
         *JobStepsService(replica, authorizer).methods(),
         *LighthouseService(lighthouse, authorizer).methods(),
         *QuotasService(replica, quota_limiter, authorizer).methods(),
+        *SpaceService(replica, authorizer).methods(),
         *cluster.methods(),
+        *ClientsService(replica, connected_clients).methods(),
         *MaintenanceService(replica, quota, authorizer).methods(),
         *health.methods(),
     ]
