@@ -1,11 +1,16 @@
 """A certificate authority in a folder, for `raftkv cert`: NAME.pem and NAME.key.pem for the authority, each member and each client.
 
-No key is ever replaced. A renewal signs the same key and names again, so only the certificate has to be distributed.
+A renewal signs the same key and names again, so only the certificate has to be distributed. It replaces the key only on request.
+
+The replaced certificate stays valid, so NAME.replaced keeps it until its expiry. A revocation adds the serial numbers of a name's
+current and replaced certificates to the revocation list, ca.crl.
 """
 
+import fcntl
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import NamedTuple
@@ -20,6 +25,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftkv.atomic_file import replace_file
 from raftkv.errors import ConfigError
+from raftkv.tls.issuers import certificates_in
 from raftkv.tls.self_signed import CLOCK_SKEW, general_name
 
 CA = "ca"
@@ -43,6 +49,7 @@ class Authority:
         self._folder = folder
         self._now = now
         self._expiry = now + validity
+        self.revocation_list = folder / f"{CA}.crl"
 
     def files(self, name: str) -> tuple[Path, Path]:
         """Returns the files of a certificate and of its key."""
@@ -73,17 +80,118 @@ class Authority:
             raise ConfigError(f"{MEMBER_USER} is the user of the members: choose another name")
         return self._issue(user, user, x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]))
 
-    def renew(self, name: str) -> x509.Certificate:
-        """Replaces a certificate atomically by one with a new expiry. Its key need not be in the folder."""
+    def renew(self, name: str, *, new_key: bool = False) -> x509.Certificate:
+        """Replaces a certificate atomically by one with a new expiry. Its key need not be in the folder.
+
+        A renewal of the authority also extends its revocation list.
+        """
+        if name == CA and new_key:
+            raise ConfigError(
+                "a new key of the authority would invalidate all certificates: create another with `raftkv cert ca --dir NEW`"
+            )
         issuer = self._issuer(for_itself=name == CA)
-        old, file = self._read(name), self.files(name)[0]
+        file, key_file = self.files(name)
+        with self._locked():
+            old = self._issued(file)
+            known = [*self._replaced(name), old]
+            revoked = self._revoked()
+            if not new_key and any(each.serial_number in revoked and each.public_key() == old.public_key() for each in known):
+                raise ConfigError(
+                    f"the key of {file} is revoked: run `raftkv cert renew {name} --new-key --dir {self._folder}`"
+                )
+            extensions = [extension.value for extension in old.extensions]
+            key = ec.generate_private_key(ec.SECP256R1()) if new_key else None
+            if key is not None:
+                extensions = [each for each in extensions if not isinstance(each, x509.SubjectKeyIdentifier)]
+                extensions.append(x509.SubjectKeyIdentifier.from_public_key(key.public_key()))
+            new = self._sign(issuer, old.subject, (key or old).public_key(), extensions)
+            if name != CA:
+                kept = [each for each in known if each.not_valid_after_utc > self._now or each.serial_number in revoked]
+                replace_file(file.with_suffix(".replaced"), b"".join(each.public_bytes(Encoding.PEM) for each in kept))
+            elif self.revocation_list.exists():
+                self._write_list(issuer, revoked)
+            if key is not None:
+                replace_file(key_file, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), mode=0o600)
+            replace_file(file, new.public_bytes(Encoding.PEM), mode=0o644)
+        return new
+
+    def revoke(
+        self, names: Sequence[str], copies: Sequence[Path] = (), *, old_keys: bool = False
+    ) -> tuple[int, x509.CertificateRevocationList]:
+        """Revokes all certificates of the names, and those in the files `copies`, or none after an error.
+
+        `old_keys`: spare the certificates of each name's current key. Returns how many were not revoked before, and the list, which
+        is valid as long as the authority.
+        """
+        issuer = self._issuer()
+        with self._locked():
+            certificates = [self._issued(file) for file in copies]
+            for name in names:
+                current = self._issued(self.files(name)[0])
+                known = [*self._replaced(name), current]
+                chosen = [each for each in known if not old_keys or each.public_key() != current.public_key()]
+                if not chosen:
+                    raise ConfigError(
+                        f"{name} has no certificate with an old key: first run `raftkv cert renew {name} --new-key --dir {self._folder}`"
+                    )
+                certificates += chosen
+            if any(each.public_key() == issuer.key.public_key() for each in certificates):
+                raise ConfigError("an authority cannot revoke itself: replace it by one from `raftkv cert ca --dir NEW`")
+            before = self._revoked()
+            revoked = {each.serial_number: self._now for each in certificates} | before
+            written = self._write_list(issuer._replace(expiry=self._read(CA).not_valid_after_utc), revoked)
+        return len(revoked) - len(before), written
+
+    @contextmanager
+    def _locked(self) -> Iterator[None]:
+        """Concurrent commands must not lose each other's revocations."""
+        with self.files(CA)[1].open("rb") as key_file:
+            with suppress(OSError):  # on a file system without locks
+                fcntl.flock(key_file, fcntl.LOCK_EX)
+            yield
+
+    def _issued(self, file: Path) -> x509.Certificate:
+        certificate = _read_certificate(file)
         try:
-            old.verify_directly_issued_by(self._read(CA))
+            certificate.verify_directly_issued_by(self._read(CA))
         except ValueError, InvalidSignature:
             raise ConfigError(f"{file} was not issued by {self.files(CA)[0]}") from None
-        new = self._sign(issuer, old.subject, old.public_key(), [extension.value for extension in old.extensions])
-        replace_file(file, new.public_bytes(Encoding.PEM), mode=0o644)
-        return new
+        return certificate
+
+    def _replaced(self, name: str) -> list[x509.Certificate]:
+        file = self.files(name)[0].with_suffix(".replaced")
+        return certificates_in(file.read_bytes()) if file.exists() else []
+
+    def _revoked(self) -> dict[int, datetime]:
+        """Returns the serial numbers in the revocation list, with the times of their revocation."""
+        file = self.revocation_list
+        if not file.exists():
+            return {}
+        with suppress(ValueError):
+            revoked = x509.load_pem_x509_crl(file.read_bytes())
+            if revoked.is_signature_valid(self._read(CA).public_key()):  # type: ignore[arg-type]  # _issuer has checked its type
+                return {each.serial_number: each.revocation_date_utc for each in revoked}
+        raise ConfigError(f"{file} is not a revocation list of {self.files(CA)[0]} in PEM format: copy it back from a member")
+
+    def _write_list(self, issuer: _Issuer, revoked: Mapping[int, datetime]) -> x509.CertificateRevocationList:
+        if any(isinstance(each.value, x509.KeyUsage) and not each.value.crl_sign for each in self._read(CA).extensions):
+            raise ConfigError(
+                f"the key usage of {self.files(CA)[0]} lacks cRLSign, so members would reject all clients: replace the authority"
+            )
+        builder = (
+            x509.CertificateRevocationListBuilder()
+            .issuer_name(issuer.name)
+            .last_update(self._now - CLOCK_SKEW)
+            .next_update(issuer.expiry)
+            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer.key.public_key()), critical=False)
+            .add_extension(x509.CRLNumber(int(self._now.timestamp() * 1e6)), critical=False)  # must grow: RFC 5280, 5.2.3
+        )
+        for serial, time in revoked.items():
+            entry = x509.RevokedCertificateBuilder().serial_number(serial).revocation_date(time)
+            builder = builder.add_revoked_certificate(entry.build())
+        signed = builder.sign(issuer.key, hashes.SHA256())
+        replace_file(self.revocation_list, signed.public_bytes(Encoding.PEM), mode=0o644)
+        return signed
 
     def _issue(self, name: str, user: str, *particular: x509.ExtensionType) -> x509.Certificate:
         self.files(name)  # checks the name
@@ -120,17 +228,7 @@ class Authority:
         return _Issuer(certificate.subject, key, expiry)
 
     def _read(self, name: str) -> x509.Certificate:
-        file = self.files(name)[0]
-        try:
-            data = file.read_bytes()
-        except OSError as error:
-            raise ConfigError(f"cannot read {file}: {error.strerror}") from error
-        if data.count(b"-----BEGIN") > 1:
-            raise ConfigError(f"{file} must have one certificate, and neither a chain nor a key")
-        try:
-            return x509.load_pem_x509_certificate(data)
-        except ValueError:
-            raise ConfigError(f"{file} is not a certificate in PEM format") from None
+        return _read_certificate(self.files(name)[0])
 
     def _sign(
         self, issuer: _Issuer, subject: x509.Name, key: CertificatePublicKeyTypes, extensions: Sequence[x509.ExtensionType]
@@ -159,6 +257,19 @@ class Authority:
         _create(key_file, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), 0o600)
         _create(file, certificate.public_bytes(Encoding.PEM), 0o644)
         return certificate
+
+
+def _read_certificate(file: Path) -> x509.Certificate:
+    try:
+        data = file.read_bytes()
+    except OSError as error:
+        raise ConfigError(f"cannot read {file}: {error.strerror}") from error
+    if data.count(b"-----BEGIN") > 1:
+        raise ConfigError(f"{file} must have one certificate, and neither a chain nor a key")
+    try:
+        return x509.load_pem_x509_certificate(data)
+    except ValueError:
+        raise ConfigError(f"{file} is not a certificate in PEM format") from None
 
 
 def _create(file: Path, content: bytes, mode: int) -> None:

@@ -124,3 +124,79 @@ def test_doctor_reports_a_revocation_list_before_and_after_its_expiry(raftkv_nod
     assert "--client-crl-file" in raftkv([node], *tls, "doctor", code=1)
     write_crl(240)
     raftkv([node], *tls, "put", "k", "v")
+
+
+def revoked():
+    return {entry.serial_number for entry in x509.load_pem_x509_crl(Path("pki/ca.crl").read_bytes())}
+
+
+def test_a_revocation_includes_the_certificates_that_renewals_have_replaced(capsys):
+    serials = {read("root").serial_number}
+    for command in ("renew root", "renew root --new-key"):
+        assert cert(command) == 0
+        serials.add(read("root").serial_number)
+    assert cert("revoke root --old-keys") == 0
+    assert revoked() == serials - {read("root").serial_number}
+    assert cert("revoke root") == cert("revoke --file pki/a.pem") == 0
+    assert revoked() == serials | {read("a").serial_number}
+    assert cert("renew root") == 2
+    assert "raftkv cert renew root --new-key" in capsys.readouterr().err
+
+
+def test_the_revocation_list_is_valid_as_long_as_the_authority():
+    for command in ("revoke root", "renew ca"):
+        assert cert(command) == 0
+        assert x509.load_pem_x509_crl(Path("pki/ca.crl").read_bytes()).next_update_utc == read("ca").not_valid_after_utc
+        assert revoked() == {read("root").serial_number}
+
+
+def test_a_new_key_is_private_and_keeps_the_hosts():
+    old = read("a")
+    assert cert("renew a --new-key") == 0
+    key, hosts = Path("pki/a.key.pem"), x509.SubjectAlternativeName
+    assert load_pem_private_key(key.read_bytes(), None).public_key() == read("a").public_key() != old.public_key()
+    assert key.stat().st_mode & 0o777 == 0o600
+    assert read("a").extensions.get_extension_for_class(hosts) == old.extensions.get_extension_for_class(hosts)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "revoke root nobody",
+        "revoke ca",
+        "revoke root --old-keys",
+        "revoke --file other/ca.pem",
+        "revoke --dir other",
+        "renew ca --new-key",
+    ],
+)
+def test_mistakes_revoke_nothing(command):
+    assert cert("ca --dir other") == cert("revoke a") == 0
+    Path("other/ca.crl").write_bytes(Path("pki/ca.crl").read_bytes())
+    before = contents("*.*")
+    assert cert(command) == 2
+    assert contents("*.*") == before
+
+
+@pytest.mark.slow
+def test_a_running_member_rejects_revoked_keys_and_accepts_new_ones(raftkv_node):
+    (node,) = raftkv_node.nodes
+    assert cert("revoke") == 0
+    files = ("--cert-file=pki/a.pem", "--key-file=pki/a.key.pem", "--trusted-ca-file=pki/ca.pem")
+    restart(node, f"--listen-client-urls=https://{node.endpoint}", *files, "--client-crl-file=pki/ca.crl")
+
+    def accepts(name):
+        tls = ("--cacert=pki/ca.pem", f"--cert={name}.pem", f"--key={name}.key.pem")
+        return raftkv([node], *tls, "put", "k", "v", code=None) == "OK\n"
+
+    raftkv_node.wait_until(lambda: accepts("pki/root"), "the member serves TLS")
+    for ending in ("pem", "key.pem"):
+        Path(f"pki/root.{ending}").copy(f"stolen.{ending}")
+    assert cert("renew root") == cert("renew root a --new-key") == 0
+    assert [accepts("stolen"), accepts("pki/root")] == [True, True]
+    assert cert("revoke root --old-keys") == cert("renew ca") == 0
+    assert [accepts("stolen"), accepts("pki/root")] == [False, True]
+    assert cert("revoke root") == 0
+    assert not accepts("pki/root")
+    assert cert("renew root --new-key") == 0
+    assert accepts("pki/root")

@@ -30,7 +30,7 @@ _VALID_FOR = click.option("--valid-for", type=DURATION, default=VALIDITY, show_d
 def cert() -> None:
     """Create and renew certificates for members and clients.
 
-    Writes NAME.pem and NAME.key.pem, and never overwrites a key. Needs no cluster.
+    Writes NAME.pem and NAME.key.pem. Only `renew --new-key` overwrites a key. Needs no cluster.
     """
 
 
@@ -71,12 +71,13 @@ def client(*, user: str, folder: Path, valid_for: float) -> None:
     _report("Created", authority.issue_client(user), valid_for, *authority.files(user))
 
 
-@cert.command("renew", examples="raftkv cert renew a b c root\nraftkv cert renew ca")
+@cert.command("renew", examples="raftkv cert renew a b c root\nraftkv cert renew ca\nraftkv cert renew alice --new-key")
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 @_DIRECTORY
 @click.option("--valid-for", type=DURATION, help=f"Validity from now on.  [default: {VALIDITY}; {CA_VALIDITY} for ca]")
-def renew(*, names: tuple[str, ...], folder: Path, valid_for: float | None) -> None:
-    """Renew certificates, with the same keys and hosts.
+@click.option("--new-key", is_flag=True, help="Also replace NAME.key.pem. The old key works until you revoke it.")
+def renew(*, names: tuple[str, ...], folder: Path, valid_for: float | None, new_key: bool) -> None:
+    """Renew certificates, with the same hosts and by default the same keys.
 
     Then copy them to their machines; members need no restart. Certificates stay valid when their CA is renewed.
     """
@@ -85,11 +86,44 @@ def renew(*, names: tuple[str, ...], folder: Path, valid_for: float | None) -> N
         seconds = valid_for or DURATION(CA_VALIDITY if name == "ca" else VALIDITY)
         authority = _authority(folder, seconds)
         try:
-            _report("Renewed", authority.renew(name), seconds, authority.files(name)[0])
+            _report("Renewed", authority.renew(name, new_key=new_key), seconds, *authority.files(name)[: 1 + new_key])
+            if name == "ca" and authority.revocation_list.exists():
+                click.echo(f"Renewed {authority.revocation_list}; copy it to the members, too")
         except ConfigError as error:
             failures[str(error)] = None
     if failures:
         raise ConfigError("; ".join(failures))
+
+
+@cert.command(
+    "revoke",
+    examples="""
+    raftkv cert revoke alice
+    raftkv cert revoke alice --old-keys
+    raftkv cert revoke --file copy-of-alice.pem
+    raftkv cert revoke
+    """,
+)
+@click.argument("names", metavar="[NAME]...", nargs=-1)
+@click.option("--old-keys", is_flag=True, help="Revoke only the keys that `renew --new-key` has replaced.")
+@click.option(
+    "--file", "copies", type=PathType(dir_okay=False), multiple=True, help="Revoke this certificate; may be repeated."
+)
+@_DIRECTORY
+def revoke(*, names: tuple[str, ...], old_keys: bool, copies: tuple[Path, ...], folder: Path) -> None:
+    """Revoke certificates, including those that renewals have replaced.
+
+    Writes ca.crl, which is valid as long as the CA. Copy it to the members, for --client-crl-file and --peer-crl-file; they reload it
+    without a restart, and keep existing connections open. Without NAME, it only writes the list, which may be empty.
+    """
+    if old_keys and not names:
+        raise click.UsageError("--old-keys needs a NAME")
+    authority = _authority(folder, DURATION(CA_VALIDITY))
+    added, written = authority.revoke(names, copies, old_keys=old_keys)
+    click.echo(
+        f"Revoked {added} certificate{'' if added == 1 else 's'}. {authority.revocation_list} lists {len(written)}, "
+        f"valid until {written.next_update_utc:%Y-%m-%d %H:%M} UTC; copy it to the members"
+    )
 
 
 def _authority(folder: Path, valid_for: float) -> Authority:
