@@ -228,7 +228,10 @@ def alarm(subject: str, name: str) -> Finding:
     """`name`: NOSPACE or CORRUPT."""
     if name == "NOSPACE":
         problem = "NOSPACE: its quota was exceeded, and the cluster rejects writes"
-        advice = "Delete keys, raftkv compact REVISION, raftkv defrag, or raise --quota-backend-bytes; then raftkv alarm disarm"
+        advice = (
+            "See what uses the space with raftkv du. "
+            "Delete keys, raftkv compact REVISION, raftkv defrag, or raise --quota-backend-bytes; then raftkv alarm disarm"
+        )
     else:
         problem = f"{name}: its data differs from the others', and the cluster rejects writes"
         advice = (
@@ -246,7 +249,8 @@ def check_quota(subject: str, used: int, quota: int) -> Iterator[Finding]:
             check="near-quota",
             subject=subject,
             problem=f"{used / quota:.0%} of its quota of {quota / 2**20:.0f} MiB is used; at 100 % writes stop",
-            advice="Compact (see --auto-compaction-retention), delete keys, or raise --quota-backend-bytes on all members.",
+            advice="See what uses the space with `raftkv du`. "
+            "Compact (see --auto-compaction-retention), delete keys, or raise --quota-backend-bytes on all members.",
         )
 
 
@@ -266,7 +270,8 @@ def check_growth(subject: str, *, used: int, quota: int, bytes_per_s: float, rev
         problem=f"its data grows by {bytes_per_s * DAY_S / 2**20:.1f} MiB a day; at this rate its quota of {quota / 2**20:.0f} MiB "
         f"is full in {left}, and writes stop",
         advice=f"Discard the old versions of all keys now with `raftkv compact {revision or 'REVISION'}`, and regularly with "
-        "--auto-compaction-retention 1h on all members. If it still grows, delete keys or raise --quota-backend-bytes.",
+        "--auto-compaction-retention 1h on all members. If it still grows, find the keys with `raftkv du` and delete them, "
+        "or raise --quota-backend-bytes.",
     )
 
 
