@@ -60,6 +60,7 @@ NATIVE = (
     "raftkv/server/replica/state_work.py",
     "raftkv/server/replica/storage_writer.py",
     "raftkv/server/replica/timeline.py",
+    "raftkv/server/rpc/audit/*.py",
     "raftkv/server/rpc/kv.py",
     "raftkv/server/rpc/metadata.py",
     "raftkv/server/rpc/method.py",

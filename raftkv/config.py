@@ -302,6 +302,9 @@ class ServerConfig:
     log_outputs: str = _option(
         "stderr", "Comma-separated destinations of the log: stderr, stdout, and files, which are appended to."
     )
+    audit_log: Path | None = _option(
+        None, "File to which every write through this member is appended as JSON Lines, with user, address, key and revision."
+    )
     warning_apply_duration: str = _option(
         "100ms",
         "Applying a log entry is counted and logged as slow if it takes longer.",
@@ -394,7 +397,7 @@ class ServerConfig:
                 raise ConfigError(f"--{_flag(option)}: {getattr(self, option)!r} is not one of {', '.join(choices)}")
         if not self.name or any(character in self.name for character in ",="):
             raise ConfigError(f"--name: {self.name!r} must be a word without ',' and '='")
-        for flag, path in (("name", self.directory), ("log-outputs", self.log_outputs)):
+        for flag, path in (("name", self.directory), ("log-outputs", self.log_outputs), ("audit-log", self.audit_log or "")):
             try:
                 os.fsencode(path)
             except UnicodeEncodeError:

@@ -1,6 +1,6 @@
 """Structured logs, by default to standard error.
 
-They never contain data from callers: no keys, values, passwords or tokens. Lines about a traced request have its trace id.
+They never contain values, passwords or tokens. Only audit lines and slow requests name keys. Lines about a traced request have its trace id.
 """
 
 import logging

@@ -15,6 +15,7 @@ import click
 
 from raftkv.client import Client
 from raftkv.client.recipe_methods import TimeLimitedKV
+from raftkv.client.transport.method import TXN
 from raftkv.errors import TooManyOperationsError
 from raftkv.pb import rpc
 from raftkv.pb.kv import KeyValue
@@ -185,8 +186,13 @@ async def end_claim(client: Client, queue: Summary, *, token: int | None, item: 
             f"run `{command} --token {claim.token} --force`. Another worker then gets the item, while the first may still run"
         )
     # A claim that was written again is the pause after a failed attempt, which stays.
-    await client.txn([changed_at(claim.key, claim.token)], [delete(claim.key)])
+    await force_hand_over(client, changed_at(claim.key, claim.token), [claim.key])
     return claim
+
+
+async def force_hand_over(client: Client, is_held: rpc.Compare, keys: Iterable[bytes]) -> None:
+    """Deletes the keys of a hold. The metadata makes the member write an audit line."""
+    await client.call(TXN, txn([is_held], [*map(delete, keys)]), metadata=((b"raftkv-forced-hand-over", b"true"),))
 
 
 async def requeue(client: Client, name: str, names_or_ids: Sequence[str]) -> int:

@@ -121,9 +121,10 @@ def _choose(name: str, found: Sequence[Summary], token: int | None) -> tuple[Sum
 async def _evict(client: Client, holder: Contender, keys: Sequence[bytes]) -> None:
     """Compares the token, because the client may have released meanwhile, and acquired again with the same key."""
     from raftkv.recipes.key_names import HAND_OVER
-    from raftkv.recipes.requests import created_at, delete
+    from raftkv.recipes.requests import created_at
+    from raftkv_cli.queues import force_hand_over
 
-    await client.txn([created_at(holder.key, holder.token)], [*map(delete, keys), delete(holder.key + HAND_OVER)])
+    await force_hand_over(client, created_at(holder.key, holder.token), [*keys, holder.key + HAND_OVER])
 
 
 async def _request(client: Client, holder: Contender, timeout_s: float) -> bool:

@@ -73,6 +73,7 @@ class NodeMetrics(Collector):
         yield from quota_samples(sources)
         yield from sources.queues.samples()
         yield from sources.calls.samples()
+        yield CounterMetricFamily("raftkv_audit_dropped_lines_total", "Lines that --audit-log has lost.", sources.audit.dropped)
         yield from sources.health.samples()
         yield from sources.certificates.samples()
         yield histogram_metric("raftkv_loop_lag_seconds", "Delay of timers of the event loop.", sources.lag.seconds)

@@ -16,6 +16,7 @@ from raftkv.server.replica.leader.quorum_coordinator import QuorumCoordinator
 from raftkv.server.replica.peer_prober import PeerProber
 from raftkv.server.replica.pending_quorum_calls import PendingQuorumCalls
 from raftkv.server.replica.replica import Replica
+from raftkv.server.rpc.audit.log import AuditLog
 from raftkv.server.rpc.quota_limiter import QuotaLimiter
 
 
@@ -37,6 +38,7 @@ class Sources:
     lighthouse: QuorumCoordinator
     lighthouse_callers: PendingQuorumCalls
     quota_limiter: QuotaLimiter
+    audit: AuditLog
     size_on_disk: Callable[[], int]
     free_on_disk: Callable[[], int]
     open_views: Callable[[], int]

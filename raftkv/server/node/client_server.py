@@ -14,6 +14,7 @@ from raftkv.clock import unix_time
 from raftkv.config import ServerConfig, Url, parse_words
 from raftkv.errors import ConfigError, RequestError
 from raftkv.pb.rpc import NOSPACE, AlarmRequest
+from raftkv.server.gateway.call import new_call
 from raftkv.server.gateway.gateway import Gateway
 from raftkv.server.gateway.health import HealthPages
 from raftkv.server.gateway.hosts import HostCheck
@@ -40,7 +41,7 @@ from raftkv.server.node.descriptors import connections_within_limit
 from raftkv.server.node.node import Node
 from raftkv.server.replica.backend_quota import BackendQuota
 from raftkv.server.replica.replica import Replica
-from raftkv.server.rpc.method import RpcMethod
+from raftkv.server.rpc.method import ConnectedClient, RpcMethod
 from raftkv.server.rpc.services import services
 from raftkv.server.rpc.tracing_interceptor import traced
 from raftkv.server.state.command import ALARM, body
@@ -65,7 +66,7 @@ class ClientServer:
         self._config = config
         http_apart = bool(config.listen_client_http_urls)
         max_connections = connections_within_limit(config.max_connections, servers=1 + http_apart)
-        methods = _methods(node, config, max_connections)
+        methods = _methods(node, config, max_connections, self._connected_clients)
         if recorder is not None:
             methods = _traced(node, methods, recorder, config.sample_ratio)
         calls = CallCounts(methods)
@@ -73,7 +74,9 @@ class ClientServer:
         self._certificates = sources.certificates
         self._expiry_check: asyncio.TimerHandle | None = None
         options = replace(server_options(config), max_connections=max_connections)
-        hooks = Hooks(started=calls.started, handled=calls.handled, received=calls.received, sent=calls.sent)
+        hooks = Hooks(
+            started=calls.started, handled=calls.handled, failed=node.audit.failed, received=calls.received, sent=calls.sent
+        )
         dashboard = Dashboard(sources, node.authentication.authorizer, methods, clock=node.clock, unix_time=unix_time)
         dashboard.start()
         health, hosts = HealthPages(node.replica, sources.health).pages(), _host_check(config)
@@ -104,9 +107,12 @@ class ClientServer:
             options = replace(options, max_connections=MAX_MONITORING_CONNECTIONS)
             self._servers["listen-metrics-urls"] = GrpcServer((), options=options, http1=monitoring.protocol)
 
+    def _connected_clients(self) -> list[ConnectedClient]:
+        return [client for flag, server in self._servers.items() if flag != "listen-metrics-urls" for client in server.clients]
+
     async def _metrics_for_client(self, request: BaseRequest) -> Callable[[], bytes]:
         try:
-            await self._logins.admit(request)
+            await self._logins.admit(request, new_call(request.path, request))
         except RequestError:
             return self._metrics.text_without_names
         return self._metrics.text
@@ -148,7 +154,9 @@ def _host_check(config: ServerConfig) -> HostCheck:
     return HostCheck(parse_words(config.host_whitelist), names, {url.port for url in listening if is_loopback(url.host)})
 
 
-def _methods(node: Node, config: ServerConfig, max_connections: int) -> list[RpcMethod]:
+def _methods(
+    node: Node, config: ServerConfig, max_connections: int, connected_clients: Callable[[], list[ConnectedClient]]
+) -> list[RpcMethod]:
     replica = node.replica
     quota = BackendQuota(config.quota_bytes, lambda: replica.store.size_in_use, lambda: _raise_no_space(replica))
     return services(
@@ -163,6 +171,8 @@ def _methods(node: Node, config: ServerConfig, max_connections: int) -> list[Rpc
         rng=node.rng,
         max_connections=max_connections,
         leader_ahead_s=node.probes.leader_ahead_s,
+        connected_clients=connected_clients,
+        audit=node.audit,
     )
 
 
@@ -189,6 +199,7 @@ def _sources(node: Node, config: ServerConfig, calls: CallCounts) -> Sources:
         lighthouse=node.lighthouse,
         lighthouse_callers=node.pending_quorum_calls,
         quota_limiter=node.quota_limiter,
+        audit=node.audit,
         size_on_disk=node.engine.size,
         free_on_disk=node.engine.free,
         open_views=lambda: node.engine.open_views,

@@ -22,6 +22,7 @@ from raftkv.server.replica.leader.quorum_coordinator import QuorumCoordinator
 from raftkv.server.replica.peer_prober import PeerProber
 from raftkv.server.replica.pending_quorum_calls import PendingQuorumCalls
 from raftkv.server.replica.replica import Replica
+from raftkv.server.rpc.audit.log import AuditLog
 from raftkv.server.rpc.authentication import authentication
 from raftkv.server.rpc.health import HealthService
 from raftkv.server.rpc.quota_limiter import QuotaLimiter
@@ -63,6 +64,7 @@ class Node:
         replica.machine.rendezvous.on_dropped = _log_dropped_job
         self.lighthouse = QuorumCoordinator(replica, clock, loop, unix_time)
         self.pending_quorum_calls = PendingQuorumCalls(replica, clock, loop)
+        self.audit = AuditLog(replica, unix_time, config.audit_log)
         self.lag = LoopLag()
         self.job_times = JobTimes(lambda: replica.machine.rendezvous.groups.unfinished, self.jobs.stragglers.summaries)
 

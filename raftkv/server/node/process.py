@@ -165,6 +165,7 @@ class _Process:
                 node.stop()
                 await clients.stop(0.0)
                 await node.peers.close()
+                node.audit.close()
         node.lone.write_mark()
         if node.replica.failed.done():
             node.replica.failed.result()

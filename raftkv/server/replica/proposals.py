@@ -52,6 +52,7 @@ class Proposal:
     """One command with its reply."""
 
     __slots__ = (
+        "caller",
         "change",
         "data",
         "deadline",
@@ -73,6 +74,8 @@ class Proposal:
         self.deadline = deadline
         self.trace: TraceContext | None = None
         """The trace that it belongs to, if that is recorded."""
+        self.caller: object = None
+        """The call that made it, for the line of a slow request."""
         self.term = UNBOUND
         self.offers = 0
         self.encoded = False
@@ -119,6 +122,7 @@ class Proposals:
         internal: bool = False,
         trace: TraceContext | None = None,
         encoded: bool = False,
+        caller: object = None,
     ) -> Reply[Any]:
         """Queues a command whose encoded body field is `body`. The reply gets the response or a RequestError. `internal`: a
         proposal of the node itself, which the limits do not apply to. `encoded`: the response may be an encoded message.
@@ -148,6 +152,7 @@ class Proposals:
         proposal = Proposal(identifier, data, reply, now, now + self._timeout_s)
         proposal.trace = trace
         proposal.encoded = encoded
+        proposal.caller = caller
         self._pending[identifier] = proposal
         self._pending_bytes += len(data)
         self._queue.append(proposal)

@@ -347,12 +347,13 @@ class Replica:
         auth_info: AuthInfo | None = None,
         *,
         encoded: bool = False,
+        caller: object = None,
     ) -> Reply[Any]:
         """Proposes a command (an encoded body field of command.Command).
 
         The reply gets the response, with its header set, when the command is applied here. `auth_info`: the caller
         (Call.auth_info); None: the node itself, or any client if authentication is disabled. `encoded`: the response may be an
-        encoded message, which is what a service needs for its client.
+        encoded message, which is what a service needs for its client. `caller`: see RequestTracer.describe.
 
         Raises:
             TooManyRequestsError: too many requests wait.
@@ -364,7 +365,7 @@ class Replica:
             raise TooManyRequestsError
         trace = None if self.request_tracer.recorder is None else self.request_tracer.context()
         reply = self._proposals.add(
-            body, self._clock.now(), request_id=request_id, auth_info=auth_info, trace=trace, encoded=encoded
+            body, self._clock.now(), request_id=request_id, auth_info=auth_info, trace=trace, encoded=encoded, caller=caller
         )
         if self._marker.pending:
             self._marker.hold_back(body)
@@ -405,7 +406,7 @@ class Replica:
         self.wake()
         return reply
 
-    def read(self, work: Callable[[], Any], rows: int = 0) -> Reply[Any]:
+    def read(self, work: Callable[[], Any], rows: int = 0, caller: object = None) -> Reply[Any]:
         """A linearizable read: calls `work` when the local state contains everything that is committed now.
 
         The reply gets the result of `work`, which runs in slices if it returns a generator. `rows`: see ReadScheduler.answer.
@@ -417,7 +418,7 @@ class Replica:
         trace = None if self.request_tracer.recorder is None else self.request_tracer.context()
         if trace is not None:
             work = self.request_tracer.traced_read(work, trace, since)
-        self._reads.add(lambda: self._serve_read(work, reply, rows, since, trace), reply, since)
+        self._reads.add(lambda: self._serve_read(work, reply, rows, since, trace, caller=caller), reply, since)
         self.wake()
         return reply
 
@@ -447,14 +448,14 @@ class Replica:
         self._work.reads.answer(work, reply, rows)
         return reply
 
-    def read_bounded(self, work: Callable[[], Any], max_staleness_s: float, rows: int = 0) -> Reply[Any]:
+    def read_bounded(self, work: Callable[[], Any], max_staleness_s: float, rows: int = 0, caller: object = None) -> Reply[Any]:
         """A read of local state that contains everything that was committed `max_staleness_s` ago.
 
         It compares no clocks: a completed read round proves that the state is as recent as the beginning of the round.
         """
         if self._clock.now() - self._reads.fresh_at <= max_staleness_s:
             return self.read_local(work, rows)
-        return self.read(work, rows)
+        return self.read(work, rows, caller)
 
     def view_at(self, index: int) -> Reply[ReadView]:
         """A frozen view of the state right after this entry, which the caller must release. Fails if later ones are applied."""
@@ -465,12 +466,12 @@ class Replica:
         return reply
 
     def _serve_read(
-        self, work: Callable[[], Any], reply: Reply[Any], rows: int, since: float, trace: TraceContext | None
+        self, work: Callable[[], Any], reply: Reply[Any], rows: int, since: float, trace: TraceContext | None, *, caller: object
     ) -> None:
         """Reads the state. Logs the read if the wait was long."""
         began = self._clock.now()
         if began - since > self.request_tracer.slow_s:
-            self.request_tracer.waited(since, began, trace)
+            self.request_tracer.waited(since, began, trace, caller)
         self._work.reads.answer(work, reply, rows)
 
     async def wait_for_gc(self) -> None:

@@ -1,4 +1,4 @@
-"""Logs slow requests, and records spans of traced ones. Neither contains keys, values, passwords or tokens."""
+"""Logs slow requests, and records spans of traced ones. Neither contains values, passwords or tokens, and spans have no keys."""
 
 from collections.abc import Callable, Generator, Sequence
 from math import inf
@@ -29,6 +29,8 @@ class RequestTracer:
         self.slow = 0
         """The number of slow requests."""
         self.recorder: Recorder | None = None
+        self.describe: Callable[[Any], dict[str, Any]] | None = None
+        """Returns the user, address and key of the `caller` of a proposal or a read."""
         self._clock = clock
         self._node = {"raftkv.member": f"{node_id:x}"}
         self._led_since = inf
@@ -83,13 +85,13 @@ class RequestTracer:
             self._record([*before, answer], proposal.trace)
         if now - since > self.slow_s:
             kind = Command.FromString(proposal.data).WhichOneof("body")
-            self._log(str(kind), since, [*before, *within, answer], proposal.trace, size=len(proposal.data))
+            self._log(str(kind), since, [*before, *within, answer], proposal.trace, proposal.caller, size=len(proposal.data))
 
     # --- reads ----------------------------------------------------------------------------------------------------------
 
-    def waited(self, since: float, began: float, trace: TraceContext | None) -> None:
+    def waited(self, since: float, began: float, trace: TraceContext | None, caller: object = None) -> None:
         """A slow read, which arrived at `since` and may read the state at `began`."""
-        self._log("read", since, [Stage("read index", since, began)], trace)
+        self._log("read", since, [Stage("read index", since, began)], trace, caller)
 
     def traced_read(self, work: Callable[[], Any], parent: TraceContext, since: float) -> Callable[[], Any]:
         """Wraps the work of a traced read, which is called when it may read the state."""
@@ -121,7 +123,9 @@ class RequestTracer:
         for stage in stages:
             self.recorder.record(stage.name, parent, stage.start, stage.end, self._node)
 
-    def _log(self, request: str, since: float, stages: Sequence[Stage], trace: TraceContext | None, **more: int) -> None:
+    def _log(
+        self, request: str, since: float, stages: Sequence[Stage], trace: TraceContext | None, caller: object, **more: int
+    ) -> None:
         now = self._clock.now()
         if now - self._second >= 1.0:
             self._second, self._lines = now, 0
@@ -133,6 +137,8 @@ class RequestTracer:
         self.slow += 1
         self._lines += 1
         facts: dict[str, Any] = {"request": request, "took_ms": _milliseconds(now - since), **more}
+        if caller is not None and self.describe is not None:
+            facts.update(self.describe(caller))
         for stage in stages:
             facts[stage.name.replace(" ", "_") + "_ms"] = _milliseconds(stage.end - stage.start)
         if trace is not None:

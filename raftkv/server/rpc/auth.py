@@ -7,8 +7,6 @@ import shlex
 from collections.abc import Callable
 from typing import Any, Protocol
 
-import structlog
-
 from raftkv.errors import AuthFailedError, AuthNotEnabledError, AuthOldRevisionError, Code, NoPasswordUserError, RequestError
 from raftkv.pb import rpc
 from raftkv.pb.command import IssueToken
@@ -22,8 +20,6 @@ from raftkv.server.state.auth.passwords import PasswordHasher
 from raftkv.server.state.auth.store import ROOT, AuthInfo, sorted_names
 from raftkv.server.state.auth.tokens import new_token_secret, token_digest
 from raftkv.server.state.command import CommandType, body
-
-log = structlog.get_logger(__name__)
 
 MAX_ATTEMPTS = 10
 """Authenticate fails if users or roles change this often, each time while it verifies the password."""
@@ -137,8 +133,9 @@ class AuthService:
         user, revision = self._auth.users.get(request.name), self._auth.revision
         hashed = b"" if user is None else user.password
         if await self._passwords.matches(request.password, hashed):
+            if call.client is not None:
+                call.client.user = request.name
             return AuthInfo(request.name, revision)
-        log.warning("authentication failed", user=request.name, peer=call.peer)
         if user is not None and user.options.no_password:
             raise NoPasswordUserError
         raise AuthFailedError
@@ -147,7 +144,7 @@ class AuthService:
 
     def _proposing(self, kind: CommandType) -> Callable[[Any, Call], Reply[Any]]:
         def propose(_request: Any, call: Call) -> Reply[Any]:
-            return self._replica.propose(body(kind, call.body), request_id(call.metadata), call.auth_info)
+            return self._replica.propose(body(kind, call.body), request_id(call.metadata), call.auth_info, caller=call)
 
         return propose
 
@@ -198,7 +195,9 @@ class AuthService:
         return f"user {name} was created for certificates only, and cannot get a password; create it again{when}: `{commands}`"
 
     def _propose(self, kind: CommandType, message: Any, call: Call) -> Reply[Any]:
-        return self._replica.propose(body(kind, message.SerializeToString()), request_id(call.metadata), call.auth_info)
+        return self._replica.propose(
+            body(kind, message.SerializeToString()), request_id(call.metadata), call.auth_info, caller=call
+        )
 
     # --- queries ----------------------------------------------------------------------------------------------------
 
@@ -248,7 +247,7 @@ class AuthService:
             response.header.revision = self._replica.store.revision
             return response
 
-        return self._replica.read(read)
+        return self._replica.read(read, caller=call)
 
 
 def _method(name: str, handler: Callable[[Any, Call], Any]) -> RpcMethod:

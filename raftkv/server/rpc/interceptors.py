@@ -97,21 +97,21 @@ class AuthInterceptor:
             raise PermissionDeniedError
 
     async def _respond_later(self, request: Any, call: Call) -> Any:
-        await self._catch_up()
+        await self._catch_up(call)
         self._authenticate(call)
         return await self._handler(request, call)
 
     async def _stream_later(self, request: Any, call: Call) -> AsyncIterator[Any]:
-        await self._catch_up()
+        await self._catch_up(call)
         self._authenticate(call)
         responses = self._handler(request, call)
         async with aclosing(responses) if hasattr(responses, "aclose") else nullcontext():
             async for response in responses:
                 yield response
 
-    async def _catch_up(self) -> None:
+    async def _catch_up(self, call: Call) -> None:
         """Waits until this node has applied everything that another node may have applied."""
-        await self._replica.read(lambda: None)
+        await self._replica.read(lambda: None, caller=call)
 
 
 def with_interceptors(method: RpcMethod, replica: Replica, authorizer: Authorizer, check: Check | None = None) -> RpcMethod:

@@ -150,7 +150,7 @@ class KVService:
             return measure_searches(searches, self._replica.store)
 
         try:
-            await self._replica.read(measure)
+            await self._replica.read(measure, caller=call)
         except WriteTooCostlyError, NotAllowedError:
             if not self._is_retry(call):
                 raise
@@ -186,7 +186,9 @@ class KVService:
     def _write(self, command: CommandType, call: Call) -> Reply[Any]:
         if len(call.body) > self._limits.max_request_bytes:
             raise RequestTooLargeError
-        return self._replica.propose(body(command, call.body), request_id(call.metadata), call.auth_info, encoded=True)
+        return self._replica.propose(
+            body(command, call.body), request_id(call.metadata), call.auth_info, encoded=True, caller=call
+        )
 
     def _read(
         self, read: Callable[[list[bytes]], Any], request: Message, call: Call, rows: int, *, serializable: bool
@@ -211,10 +213,10 @@ class KVService:
         """Runs `work` when the local state is as fresh as the request requires."""
         staleness = max_staleness_s(call.metadata)
         if staleness is not None:  # takes precedence over `serializable`: clients set both, for servers without this header
-            return self._read_bounded(work, staleness, rows)
-        return self._replica.read_local(work, rows) if serializable else self._replica.read(work, rows)
+            return self._read_bounded(work, staleness, rows, call)
+        return self._replica.read_local(work, rows) if serializable else self._replica.read(work, rows, call)
 
-    def _read_bounded(self, work: Callable[[], Any], staleness: float, rows: int) -> Reply[Any]:
+    def _read_bounded(self, work: Callable[[], Any], staleness: float, rows: int, call: Call) -> Reply[Any]:
         """Reads the local state if it is fresh enough; otherwise the read is linearizable.
 
         A node without a quorum finishes no ReadIndex round. The reply then gets a TooStaleError, early enough for the client to
@@ -228,7 +230,7 @@ class KVService:
             if replica.read_index_waiters.fresh_at < fresh_enough_at and not reply.done():
                 reply.set_exception(TooStaleError())
 
-        reply = replica.read_bounded(work, staleness, rows)
+        reply = replica.read_bounded(work, staleness, rows, call)
         if not reply.done():
             loop.call_later(ROUND_TIMEOUT_S + 2 * replica.flow_control.quorum_latency_s, give_up)
         return reply

@@ -86,7 +86,9 @@ class LeaseService:
             raise LeaseTooLongError
         self._quota.check(LEASE_COST_BYTES)
         granted = rpc.LeaseGrantRequest(TTL=max(request.TTL, self._shortest_ttl_s), ID=request.ID or self._new_id())
-        return self.replica.propose(body(LEASE_GRANT, granted.SerializeToString()), request_id(call.metadata), call.auth_info)
+        return self.replica.propose(
+            body(LEASE_GRANT, granted.SerializeToString()), request_id(call.metadata), call.auth_info, caller=call
+        )
 
     def revoke(self, request: rpc.LeaseRevokeRequest, call: Call) -> Awaitable[Any]:
         """Revokes a lease and deletes its keys.
@@ -105,7 +107,7 @@ class LeaseService:
         return await self._propose_revocation(call)
 
     def _propose_revocation(self, call: Call) -> Reply[Any]:
-        return self.replica.propose(body(LEASE_REVOKE, call.body), request_id(call.metadata), call.auth_info)
+        return self.replica.propose(body(LEASE_REVOKE, call.body), request_id(call.metadata), call.auth_info, caller=call)
 
     def keep_alive(self, requests: AsyncIterator[rpc.LeaseKeepAliveRequest], call: Call) -> _KeepAlives:
         """Renews leases while the stream is open."""

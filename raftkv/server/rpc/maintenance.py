@@ -57,7 +57,7 @@ class MaintenanceService:
 
     def alarm(self, request: rpc.AlarmRequest, call: Call) -> Reply[Any]:  # noqa: ARG002 (the signature of handlers)
         """Returns, activates or deactivates alarms."""
-        return self._replica.propose(body(ALARM, call.body), auth_info=call.auth_info or ANONYMOUS)
+        return self._replica.propose(body(ALARM, call.body), auth_info=call.auth_info or ANONYMOUS, caller=call)
 
     async def defragment(self, request: rpc.DefragmentRequest, call: Call) -> rpc.DefragmentResponse:  # noqa: ARG002 (as above)
         """Compacts the database files, so that the space of deleted rows is free again. Requests are served meanwhile."""

@@ -6,6 +6,8 @@ from random import Random
 from raftkv.server.replica.backend_quota import BackendQuota
 from raftkv.server.replica.pending_quorum_calls import PendingQuorumCalls
 from raftkv.server.replica.replica import Replica
+from raftkv.server.rpc.audit.interceptor import audited
+from raftkv.server.rpc.audit.log import AuditLog
 from raftkv.server.rpc.auth import AuthService
 from raftkv.server.rpc.authentication import Authentication
 from raftkv.server.rpc.clients import ClientsService
@@ -47,12 +49,13 @@ def services(
     max_connections: int = 10_000,
     leader_ahead_s: Callable[[], float] = lambda: 0.0,
     connected_clients: Callable[[], list[ConnectedClient]] = list,
+    audit: AuditLog | None = None,
 ) -> list[RpcMethod]:
     """Returns all methods, wrapped in the interceptors."""
     authorizer = authentication.authorizer
     keys = KVService(replica, quota, limits, authorizer)
     range_streams = RangeStreamService(replica, keys, authorizer)
-    watches = WatchService(replica, watch, lambda request, call: authorizer.check_stream(call, request), quota_limiter)
+    watches = WatchService(replica, watch, lambda request, call: authorizer.check_stream(call, request), quota_limiter, audit)
     cluster = ClusterService(replica)
     by_path: dict[str, RpcMethod] = {}
     loopback = LoopbackClient(replica, authorizer, by_path)
@@ -85,6 +88,10 @@ def services(
         *health.methods(),
     ]
     methods += reflection_services(methods)
+    methods = [audited(method, audit, replica) for method in methods]
+    if audit is not None:
+        audit.learn(methods)
+        replica.request_tracer.describe = audit.describe
     checks = {**keys.checks(), **range_streams.checks(), **cluster.checks(), UPDATE_PATH: check_update}
     served = [
         with_interceptors(with_quota_limits(method, quota_limiter), replica, authorizer, checks.get(method.path))

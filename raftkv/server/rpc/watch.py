@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from raftkv.errors import RequestError
 from raftkv.pb import rpc
 from raftkv.server.replica.replica import Replica
+from raftkv.server.rpc.audit.log import AuditLog
 from raftkv.server.rpc.leader_monitor import LeaderMonitor
 from raftkv.server.rpc.metadata import needs_leader
 from raftkv.server.rpc.method import CODE_NAMES, Call, Kind, RpcMethod
@@ -46,7 +47,9 @@ class WatchService:
         settings: WatchSettings,
         authorize: Authorize = allow_all,
         quota_limiter: QuotaLimiter | None = None,
+        audit: AuditLog | None = None,
     ) -> None:
+        self.audit = audit
         self.authorize = authorize
         self.quota_limiter = quota_limiter
         self.settings = settings
@@ -128,6 +131,8 @@ class _WatchCall:
         try:
             self._service.authorize(request, self._call)
         except RequestError as error:
+            if self._service.audit is not None:
+                self._service.audit.failed(self._call, error, request)
             return _go_text(error)
         return ""
 

@@ -4,6 +4,7 @@ import base64
 import binascii
 import json
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from aiohttp.web import BaseRequest, Response
@@ -14,6 +15,7 @@ from raftkv.recipes.requests import prefix_end
 from raftkv.server.gateway.headers import check_origin, metadata
 from raftkv.server.gateway.status import HTTP_STATUS, error_body
 from raftkv.server.replica.replica import Replica
+from raftkv.server.rpc.audit.log import AuditLog
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.method import Call
 from raftkv.server.state.auth.tokens import TokenNotAppliedError
@@ -58,6 +60,14 @@ class QueryParameters:
             raise InvalidArgumentError(f"raftkv: {name} is base64 for URLs") from None
 
 
+def audit_denial(audit: AuditLog, call: Call, error: RequestError, parameters: QueryParameters) -> None:
+    """Writes an audit line with the key of the query, if the error is a denial."""
+    key = b""
+    with suppress(InvalidArgumentError):
+        key = parameters.data("key") or parameters.data("prefix")
+    audit.failed(call, error, RangeRequest(key=key))
+
+
 QueryHandler = Callable[[Call, QueryParameters], Awaitable[Json]]
 
 
@@ -74,8 +84,8 @@ class QueryAuthorizer:
         self._authorizer = authorizer
         self._auth = replica.machine.auth
 
-    async def admit(self, request: BaseRequest) -> Call:
-        """Returns a call with the authenticated user.
+    async def admit(self, request: BaseRequest, call: Call) -> None:
+        """Sets the metadata and the authenticated user of the request's call.
 
         Raises:
             NotAllowedError: the user is unknown, or a page of another site sent the request.
@@ -84,13 +94,12 @@ class QueryAuthorizer:
         check_origin(request.headers)
         if not self._replica.has_state:
             raise NoStateError
-        call = Call(request.path, metadata(request.headers))
+        call.metadata = metadata(request.headers)
         try:
             self.recheck(call)
         except TokenNotAppliedError:
             await self._replica.read(lambda: None)  # the caller has seen the entry that issued its token applied
             self.recheck(call)
-        return call
 
     def recheck(self, call: Call) -> None:
         """Raises NotAllowedError if the user may not continue a stream."""

@@ -8,6 +8,7 @@ from aiohttp.web import BaseRequest, Response
 from raftkv.clock import Clock
 from raftkv.errors import RequestError
 from raftkv.pb.auth import Permission, Role
+from raftkv.server.gateway.call import new_call
 from raftkv.server.gateway.gateway import Page
 from raftkv.server.metrics.sources import Sources
 from raftkv.server.rpc.authorizer import Authorizer
@@ -19,6 +20,7 @@ from raftkv.server.ui.api import (
     QueryAuthorizer,
     QueryHandler,
     QueryParameters,
+    audit_denial,
     encoded,
     error_response,
     json_response,
@@ -77,7 +79,7 @@ class Dashboard:
             "quorum": quorums.details,
             "events": self._event_log.page,
         }
-        self._event_streams = EventStreams(authorizer, self._queries, self._node_status)
+        self._event_streams = EventStreams(authorizer, self._queries, self._node_status, sources.audit)
 
     def pages(self) -> Mapping[str, Page]:
         """Returns all paths below /ui."""
@@ -103,10 +105,12 @@ class Dashboard:
 
     def _page(self, query: QueryHandler) -> Page:
         async def respond(request: BaseRequest) -> Response:
+            call = new_call(request.path, request)
             try:
-                call = await self._authorizer.admit(request)
+                await self._authorizer.admit(request, call)
                 return json_response(await query(call, QueryParameters(request.query)))
             except RequestError as error:
+                audit_denial(self._sources.audit, call, error, QueryParameters(request.query))
                 return error_response(error)
 
         return respond

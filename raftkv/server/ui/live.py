@@ -15,9 +15,20 @@ from typing import Final
 from aiohttp.web import BaseRequest, StreamResponse
 
 from raftkv.errors import InvalidArgumentError, RequestError, TooManyRequestsError
+from raftkv.server.gateway.call import new_call
 from raftkv.server.gateway.responses import SlowClientError, stream_response, within_send_timeout
+from raftkv.server.rpc.audit.log import AuditLog
 from raftkv.server.rpc.method import Call
-from raftkv.server.ui.api import RESPONSE_HEADERS, Json, QueryAuthorizer, QueryHandler, QueryParameters, error_response, to_json
+from raftkv.server.ui.api import (
+    RESPONSE_HEADERS,
+    Json,
+    QueryAuthorizer,
+    QueryHandler,
+    QueryParameters,
+    audit_denial,
+    error_response,
+    to_json,
+)
 
 INTERVAL_S: Final = 1.0
 MAX_STREAMS: Final = 100
@@ -28,10 +39,11 @@ class EventStreams:
     """The streams of a node."""
 
     def __init__(
-        self, authorizer: QueryAuthorizer, queries: Mapping[str, QueryHandler], node_status: Callable[[], Json]
+        self, authorizer: QueryAuthorizer, queries: Mapping[str, QueryHandler], node_status: Callable[[], Json], audit: AuditLog
     ) -> None:
         """`node_status` is called once for all streams."""
         self._authorizer = authorizer
+        self._audit = audit
         self._queries = queries
         self._node_status = node_status
         self._loop = asyncio.get_running_loop()
@@ -46,14 +58,16 @@ class EventStreams:
 
     async def page(self, request: BaseRequest) -> StreamResponse:
         """Sends the stream for a `topic`. The other parameters are those of the query."""
+        call = new_call(request.path, request)
         try:
-            call = await self._authorizer.admit(request)
+            await self._authorizer.admit(request, call)
             query = self._queries.get(request.query.get("topic", ""))
             if query is None:
                 raise InvalidArgumentError("raftkv: topics are " + ", ".join(sorted(self._queries)))
             if self._streams >= MAX_STREAMS:
                 raise TooManyRequestsError
         except RequestError as error:
+            audit_denial(self._audit, call, error, QueryParameters(request.query))
             return error_response(error)
         self._streams += 1
         try:
@@ -71,6 +85,7 @@ class EventStreams:
                 self._authorizer.recheck(call)
                 payload = to_json(await query(call, parameters))
             except RequestError as error:
+                audit_denial(self._audit, call, error, parameters)
                 data = {"code": int(error.code), "message": str(error)}
                 await self._send(request, response, event("error", to_json(data)))
                 break
