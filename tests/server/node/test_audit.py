@@ -19,6 +19,8 @@ from raftkv.recipes.requests import created_at, delete, nested, put, txn
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.cli.commands import raftkv
 from tests.conftest import StartCluster
+from tests.docs.pages import blocks, examples, page_named
+from tests.docs.shell import Shell
 from tests.harness.raftkv import RaftkvCluster
 
 OPTIONS = {"log-format": "json", "bcrypt-cost": "4"}
@@ -281,3 +283,21 @@ def test_a_member_does_not_start_with_a_file_that_it_cannot_write(tmp_path: Path
         [], "serve", *urls, "--data-dir", str(tmp_path / "data"), "--audit-log", str(tmp_path / "no" / "file"), code=None
     )
     assert f"--audit-log: cannot write to {tmp_path}/no/file: No such file" in printed
+
+
+def test_the_guide(cluster: ServerCluster, client: BlockingClient, file: Path, shell_path: str) -> None:
+    client.user_add("root", "pw")
+    client.user_add("deploy", "pw")
+    client.role_add("root")
+    for user in ("root", "deploy"):
+        client.user_grant_role(user, "root")
+    client.auth_enable()
+    with BlockingClient(cluster.endpoints, user="deploy", password="pw", timeout=30) as deploy:
+        deploy.put("/config/limit", "500")
+        deploy.put("/config/limit", "5")
+    cluster.wait_until(lambda: '"revision":3}' in file.read_text())
+    variables = {"PATH": shell_path, "RAFTKV_ENDPOINTS": cluster.endpoints[0], "RAFTKV_USER": "root:pw"}
+    with Shell(file.parent, os.environ | variables) as shell:
+        for block in blocks(page_named("who-changed-a-key")):
+            for example in examples(block.text) if block.language == "console" else ():
+                shell.type(example.command, example.output)

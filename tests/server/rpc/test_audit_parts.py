@@ -19,10 +19,11 @@ from raftkv.server.rpc.audit.log import action_of
 
 
 def wait_until(reached: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 30
-    while not reached():
-        assert time.monotonic() < deadline
+    for _ in range(3000):
+        if reached():
+            return
         time.sleep(0.01)
+    pytest.fail("timed out")
 
 
 @pytest.mark.parametrize("mode", ["rename", "rename and create", "copytruncate"])
