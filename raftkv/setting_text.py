@@ -5,6 +5,8 @@ import re
 from fractions import Fraction
 from unicodedata import category
 
+MAX_PASSWORD_BYTES = 72
+"""bcrypt ignores further bytes."""
 _MARKS = "\ufeff\u200b\u2060"
 """Byte order marks and zero-width spaces, which editors and web pages leave around a value."""
 _JOINERS = "\u200c\u200d"

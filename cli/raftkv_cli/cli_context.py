@@ -46,6 +46,7 @@ class CliContext:
             dial_timeout=settings.dial_timeout,
             user=user,
             password=password,
+            password_file=settings.password_file,
             tls=self.tls(),
             wait_for_ready=lasting,  # a user at a terminal should see at once that no endpoint listens
         )
@@ -142,4 +143,4 @@ def _credentials(settings: GlobalSettings) -> tuple[str | None, str]:
     name, colon, password = settings.user.partition(":")
     if not name:
         raise click.UsageError("empty user name is not allowed")
-    return name, password if colon else prompt_password("Password: ")
+    return name, password if colon or settings.password_file else prompt_password("Password: ")

@@ -8,6 +8,7 @@ endpoint, and takes over when a direct attempt fails. So retries, failover and e
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from functools import partial
+from os import PathLike
 from random import Random
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Protocol, Self, cast, overload
@@ -258,6 +259,7 @@ class BlockingClient(BlockingTwin[Client]):
         dial_timeout: float = 2.0,
         user: str | None = None,
         password: str = "",
+        password_file: str | PathLike[str] | None = None,
         tls: TLSConfig | None = None,
         client_id: bytes | None = None,
         wait_for_ready: bool = True,
@@ -274,6 +276,7 @@ class BlockingClient(BlockingTwin[Client]):
             dial_timeout=dial_timeout,
             user=user,
             password=password,
+            password_file=password_file,
             tls=tls,
             client_id=client_id,
             wait_for_ready=wait_for_ready,

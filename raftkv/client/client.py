@@ -22,7 +22,7 @@ from raftkv.client.lease import LeaseMethods
 from raftkv.client.recipe_methods import RecipeMethods, RendezvousMethods, TimeLimitedKV, WaitingKV
 from raftkv.client.transport.channel import Channel, Metadata
 from raftkv.client.transport.connection_status import ConnectionListener, ConnectionState, ConnectionStatus, ConnectionTracker
-from raftkv.client.transport.credentials import Credentials, ReloadingTLS, TLSConfig
+from raftkv.client.transport.credentials import Credentials, ReloadingTLS, TLSConfig, read_password
 from raftkv.client.transport.dispatcher import CallDispatcher, ServerKind
 from raftkv.client.transport.endpoint import ServerAddress, parse_endpoint, parse_endpoints
 from raftkv.client.transport.http2 import Http2Channel, resolve
@@ -69,12 +69,13 @@ class Client(
     Args:
         endpoints: `host:port`, with or without `http://` or `https://`; a list, or a string with commas. None: RAFTKV_ENDPOINTS,
             or 127.0.0.1:2379. Only then user, password and TLS files that are not given here also come from the environment
-            (RAFTKV_USER, RAFTKV_PASSWORD, RAFTKV_CACERT, RAFTKV_CERT, RAFTKV_KEY).
+            (RAFTKV_USER, RAFTKV_PASSWORD, RAFTKV_PASSWORD_FILE, RAFTKV_CACERT, RAFTKV_CERT, RAFTKV_KEY).
         timeout: Default timeout of a call in seconds, for all attempts together; None or math.inf: no limit.
         dial_timeout: Seconds for opening one connection.
         user: The user's name, if the cluster uses authentication. Tokens are requested and renewed automatically. None: the user
             of the certificate.
         password: The password of `user`.
+        password_file: Instead of `password`: a file with it. It is read again after a rejected login, so the password can change.
         tls: TLS settings. None: plain text, except for `https://`, which then uses the system's certificate authorities.
         client_id: 16 bytes that no other client has or had. None: random, which is nearly always right.
         wait_for_ready: Whether a call waits until its timeout while no endpoint is reachable. False: it tries each endpoint once.
@@ -100,6 +101,7 @@ class Client(
         dial_timeout: float = 2.0,
         user: str | None = None,
         password: str = "",
+        password_file: str | os.PathLike[str] | None = None,
         tls: TLSConfig | None = None,
         client_id: bytes | None = None,
         wait_for_ready: bool = True,
@@ -115,9 +117,10 @@ class Client(
         # In an adopted launch, `job()` has endpoints of its own, so only other uses fail.
         if self._is_ambiguous and load("raftkv.client.jobs.worker").ADOPTED_MEMBER not in os.environ:
             raise ConfigError(AMBIGUOUS_DEFAULT)
-        access = complete(endpoints, user, password, tls)
+        access = complete(endpoints, user, password, tls, password_file=password_file)
         self._user = access.user
-        self._password = access.password
+        self._password_file = file = access.password_file
+        self._password = access.password if file is None else read_password(file, "password file")
         self._tls = tls = access.tls
         self._endpoints = parse_endpoints(access.endpoints, tls=tls is not None)
         self._timeout = inf if timeout is None else seconds("timeout", timeout)
@@ -202,7 +205,8 @@ class Client(
             "timeout": self._timeout,
             "dial_timeout": dial.timeout,
             "user": self._user or "",
-            "password": self._password,
+            "password": "" if self._password_file else self._password,
+            "password_file": self._password_file,
             "tls": self._tls,
             "transport": dial.grpcio or "builtin",
             "wait_for_ready": self._wait_for_ready,
@@ -368,7 +372,7 @@ class Client(
             client_id=client_id or os.urandom(CLIENT_ID_BYTES),
             rng=self._rng,
             wait_for_ready=wait_for_ready,
-            credentials=None if self._user is None else Credentials(self._user, self._password),
+            credentials=None if self._user is None else Credentials(self._user, self._password, self._password_file),
             resolve=partial(resolve, self._dial_options) if self._open_channel == self._open_http2_channel else None,
         )
 

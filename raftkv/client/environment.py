@@ -3,6 +3,7 @@
 RAFTKV_ENDPOINTS                           host:port, several with commas
 RAFTKV_USER                                name, or name:password
 RAFTKV_PASSWORD                            the password, if RAFTKV_USER is only the name
+RAFTKV_PASSWORD_FILE                       or a file with it
 RAFTKV_CACERT, RAFTKV_CERT, RAFTKV_KEY     PEM files
 """
 
@@ -36,6 +37,7 @@ class Access:
     user: str | None = None
     password: str = field(default="", repr=False)
     tls: TLSConfig | None = None
+    password_file: str | None = None
 
     def environment(self) -> dict[str, str]:
         """The environment variables that pass these settings to child processes."""
@@ -44,6 +46,7 @@ class Access:
             "RAFTKV_ENDPOINTS": self.endpoints,
             "RAFTKV_USER": self.user,
             "RAFTKV_PASSWORD": self.password,
+            "RAFTKV_PASSWORD_FILE": self.password_file,
             "RAFTKV_CACERT": tls.ca_file,
             "RAFTKV_CERT": tls.cert_file,
             "RAFTKV_KEY": tls.key_file,
@@ -58,6 +61,7 @@ class Arguments(NamedTuple):
     user: str | None
     password: str
     tls: TLSConfig | None
+    password_file: str | None
 
 
 def complete(
@@ -65,6 +69,8 @@ def complete(
     user: str | None = None,
     password: str = "",
     tls: TLSConfig | None = None,
+    *,
+    password_file: str | os.PathLike[str] | None = None,
     environment: Mapping[str, str] = os.environ,
 ) -> Arguments:
     """Completes the arguments of a client. Without `endpoints`, everything that is not given comes from the environment.
@@ -72,18 +78,21 @@ def complete(
     With `endpoints` the environment is ignored, because it may belong to another cluster.
 
     Raises:
-        ConfigError: RAFTKV_KEY is set without RAFTKV_CERT.
+        ConfigError: RAFTKV_KEY is set without RAFTKV_CERT, or a password file has no user, or comes with a password.
     """
-    if endpoints is not None:
-        return Arguments(split_endpoints(endpoints), user or None, password, tls)
-    given = [_text(environment, "ENDPOINTS") or DEFAULT_ENDPOINTS]
-    if tls is None:
+    file = os.fspath(password_file or "")
+    given = [_text(environment, "ENDPOINTS") or DEFAULT_ENDPOINTS] if endpoints is None else split_endpoints(endpoints)
+    if endpoints is None and tls is None:
         tls = tls_from(*(_path(_text(environment, name)) for name in ("CACERT", "CERT", "KEY")))
-    if user is None:
-        user, password = split_user(
-            _text(environment, "USER"), password or environment.get("RAFTKV_PASSWORD", "").strip("\r\n")
-        )
-    return Arguments(given, user or None, password, tls)
+    if endpoints is None and user is None:
+        if not (password or file):
+            password, file = environment.get("RAFTKV_PASSWORD", "").strip("\r\n"), _text(environment, "PASSWORD_FILE")
+        user, password = split_user(_text(environment, "USER"), password)
+    if file and password:
+        raise ConfigError(f"both a password and the password file {file} are given: remove one, such as RAFTKV_PASSWORD")
+    if file and not user:
+        raise ConfigError(f"the password file {file} needs a user: give its name, for example as RAFTKV_USER")
+    return Arguments(given, user or None, password, tls, os.path.abspath(_path(file)) if file else None)  # noqa: PTH100   # pathlib loads slowly
 
 
 def access_from(environment: Mapping[str, str] = os.environ) -> Access:
@@ -92,8 +101,8 @@ def access_from(environment: Mapping[str, str] = os.environ) -> Access:
     Raises:
         ConfigError: RAFTKV_KEY is set without RAFTKV_CERT.
     """
-    _, user, password, tls = complete(environment=environment)
-    return Access(_text(environment, "ENDPOINTS") or DEFAULT_ENDPOINTS, user, password, tls)
+    _, user, password, tls, password_file = complete(environment=environment)
+    return Access(_text(environment, "ENDPOINTS") or DEFAULT_ENDPOINTS, user, password, tls, password_file)
 
 
 def is_default_ambiguous(environment: Mapping[str, str] = os.environ) -> bool:

@@ -70,7 +70,12 @@ class Process:
     async def _make(self) -> None:
         settings = self._settings
         self._client = Client(
-            settings.endpoints, timeout=math.inf, user=settings.user, password=settings.password, tls=settings.tls
+            settings.endpoints,
+            timeout=math.inf,
+            user=settings.user,
+            password=settings.password,
+            password_file=settings.password_file,
+            tls=settings.tls,
         )
         self._participant = self._client.rendezvous(settings.job).participant(
             settings.node,
@@ -83,7 +88,9 @@ class Process:
             program=Path(sys.argv[0]).name,
             reopen=settings.reopen,
         )
-        access = Access(settings.endpoints, settings.user, settings.password, settings.tls).environment()
+        access = Access(
+            settings.endpoints, settings.user, settings.password, settings.tls, settings.password_file
+        ).environment()
         self._participant.make_lease = lambda: KeptLease(settings.job, settings.node, settings.ttl, access)
         self._agent = NodeAgent(self._participant)
 

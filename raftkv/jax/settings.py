@@ -39,6 +39,7 @@ class ProcessSettings:
     reopen: bool = False
     user: str | None = None
     password: str = field(default="", repr=False)
+    password_file: str | None = None
     tls: TLSConfig | None = None
 
 
@@ -81,6 +82,7 @@ def from_environment(environment: Mapping[str, str] = os.environ) -> ProcessSett
         ttl=options["ttl"],
         user=access.user,
         password=access.password,
+        password_file=access.password_file,
         tls=access.tls,
     )
 

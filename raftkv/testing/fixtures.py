@@ -61,7 +61,7 @@ def _start_session_cluster(config: pytest.Config) -> None:
 
 
 def _export(cluster: "raftkv.testing.Cluster", patch: pytest.MonkeyPatch) -> None:
-    for name in ("USER", "PASSWORD", "CACERT", "CERT", "KEY"):  # those of another cluster
+    for name in ("USER", "PASSWORD", "PASSWORD_FILE", "CACERT", "CERT", "KEY"):  # those of another cluster
         patch.delenv(f"RAFTKV_{name}", raising=False)
     for name, value in cluster.environment().items():
         patch.setenv(name, value)

@@ -59,20 +59,20 @@ def test_a_blocking_client_without_arguments_reads_the_environment(endpoint: str
 
 
 def test_without_variables_the_cluster_is_on_this_machine() -> None:
-    assert complete(environment={}) == (["127.0.0.1:2379"], None, "", None)
+    assert complete(environment={}) == (["127.0.0.1:2379"], None, "", None, None)
 
 
 def test_each_argument_overrides_its_variable() -> None:
     ca = TLSConfig(ca_file="/etc/ca.pem")
-    assert complete(environment=ENVIRONMENT) == (["a:1,b:2"], "job", "secret", ca)
-    assert complete(None, "me", "mine", environment=ENVIRONMENT) == (["a:1,b:2"], "me", "mine", ca)
-    assert complete(None, "", environment=ENVIRONMENT) == (["a:1,b:2"], None, "", ca)
+    assert complete(environment=ENVIRONMENT) == (["a:1,b:2"], "job", "secret", ca, None)
+    assert complete(None, "me", "mine", environment=ENVIRONMENT) == (["a:1,b:2"], "me", "mine", ca, None)
+    assert complete(None, "", environment=ENVIRONMENT) == (["a:1,b:2"], None, "", ca, None)
     assert complete(tls=TLSConfig(), environment=ENVIRONMENT).tls == TLSConfig()
 
 
 def test_with_endpoints_given_the_environment_is_ignored() -> None:
-    assert complete(["c:3"], environment=ENVIRONMENT) == (["c:3"], None, "", None)
-    assert complete("c:3", "a:b", environment=ENVIRONMENT) == (["c:3"], "a:b", "", None)
+    assert complete(["c:3"], environment=ENVIRONMENT) == (["c:3"], None, "", None, None)
+    assert complete("c:3", "a:b", environment=ENVIRONMENT) == (["c:3"], "a:b", "", None, None)
 
 
 @pytest.fixture

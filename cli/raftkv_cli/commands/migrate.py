@@ -106,7 +106,9 @@ async def _readers(cluster: CliContext) -> str:
             return _USERS
         except AuthNotEnabledError:
             pass
-    anonymous = replace(given, user="", password="", cert="", key="", insecure_transport=not given.wants_tls())
+    anonymous = replace(
+        given, user="", password="", password_file="", cert="", key="", insecure_transport=not given.wants_tls()
+    )
     with suppress(RaftKVError):
         async with CliContext(anonymous).client() as client:
             await client.range(b"\0", keys_only=True, serializable=True)
@@ -193,6 +195,7 @@ def _source_context(cli: CliContext, options: dict[str, str]) -> CliContext:
         endpoints=options["old"],
         user=options["from_user"],
         password="",
+        password_file="",
         cacert=expand_home(options["from_cacert"]),
         cert=expand_home(options["from_cert"]),
         key=expand_home(options["from_key"]),

@@ -32,6 +32,7 @@ class GlobalSettings:
     """Name or name:password; empty: the user of the client certificate, or none."""
     password: str = ""
     """Password of `user`, which then is only the name."""
+    password_file: str = ""
     dial_timeout: float = 2.0
     command_timeout: float = 5.0
     work_timeout: float = inf
@@ -135,6 +136,7 @@ _OPTIONS: tuple[tuple[tuple[str, ...], str, dict[str, Any]], ...] = (
         {"metavar": "NAME[:PASSWORD]", "help": "User name; prompts for the password if it is not given."},
     ),
     (("--password",), "password", {"help": "Password of --user, which then is only the name."}),
+    (("--password-file",), "password_file", _FILE | {"help": "File with the password; read again after a rejected login."}),
     (("--dial-timeout",), "dial_timeout", {"type": DURATION, "help": "Timeout for connecting.  [default: 2s]"}),
     (
         ("--command-timeout",),

@@ -7,13 +7,10 @@ from typing import NamedTuple
 
 import click
 
-from raftkv.setting_text import clean_text, has_stray_text
+from raftkv.setting_text import MAX_PASSWORD_BYTES, clean_text, has_stray_text
 from raftkv_cli.files import MAX_TEXT_BYTES, decode_text, read_bytes, too_long
 from raftkv_cli.options.parameter_types import is_unicode
 from raftkv_cli.processes.signals import keyboard_interrupts
-
-MAX_PASSWORD_BYTES = 72
-"""The limit of bcrypt."""
 
 
 def prompt_password(prompt: str) -> str:

@@ -181,7 +181,7 @@ TORCHRUN_OPTIONS: Mapping[str, Option] = {
     "master_addr": Option(_choice("local", "rank0"), "whether all workers use [the store's port of rank 0](../training/from-c10d.md)", "local"),
     "store_ttl": Option(TTL, "how long the keys of a round outlive its last store server", "2m"),
     "user": Option(SECRET, "cluster user name", unset="`RAFTKV_USER`"),
-    "password": Option(SECRET, "that user's password", unset="`RAFTKV_PASSWORD`"),
+    "password": Option(SECRET, "that user's password", unset="`RAFTKV_PASSWORD` or `RAFTKV_PASSWORD_FILE`"),
     "ca_file": Option(TEXT, "the cluster's CA certificate", unset="`RAFTKV_CACERT`"),
     "cert_file": Option(TEXT, "client certificate", unset="`RAFTKV_CERT`"),
     "key_file": Option(TEXT, "its private key", unset="`RAFTKV_KEY`"),

@@ -5,6 +5,8 @@ because of it.
 
 The server sends these three errors (TOKEN_ERRORS) before it does anything, so the call is repeated with a new token. If many calls
 get them at the same time, only one authenticates. A cluster without authentication issues no token, and needs none.
+A password file is read again only after a rejected login, so it may get a new password before the cluster does. If it gets it
+later, a client that has logged in before retries as in an outage.
 
 `TLSConfig` has the certificates of the client and of the authorities that it trusts.
 """
@@ -20,6 +22,7 @@ from typing import Any, NoReturn
 
 from raftkv.client.transport.channel import CallResult, Metadata, StreamCall, error_of
 from raftkv.errors import (
+    AuthFailedError,
     AuthOldRevisionError,
     ConfigError,
     ConnectError,
@@ -30,6 +33,7 @@ from raftkv.errors import (
     UserEmptyError,
 )
 from raftkv.recipes.log import ClientLogger
+from raftkv.setting_text import MAX_PASSWORD_BYTES, has_stray_text
 
 TOKEN_HEADER = b"token"
 MAX_RENEWALS = 5
@@ -37,12 +41,34 @@ MAX_RENEWALS = 5
 TOKEN_ERRORS = (InvalidAuthTokenError, AuthOldRevisionError, UserEmptyError)
 
 
+def read_password(path: str | PathLike[str], option: str) -> str:
+    """Returns the only line of a file. Raises ConfigError, which begins with `option`."""
+    try:
+        with open(path, encoding="utf-8-sig") as file:  # noqa: PTH123 (pathlib loads slowly)
+            password = file.read(1024).strip("\r\n")
+    except OSError as error:
+        raise ConfigError(f"{option}: cannot read {path}: {error.strerror}") from None
+    except UnicodeError:
+        raise ConfigError(f"{option}: cannot read {path}: save the file as UTF-8") from None
+    if not 0 < len(password.encode()) <= MAX_PASSWORD_BYTES or not password.isprintable():
+        raise ConfigError(f"{option}: {path} must have one line of 1 to {MAX_PASSWORD_BYTES} bytes")
+    return password
+
+
+class OutdatedPasswordError(AuthFailedError):
+    """The password of a file is no longer valid. The file may get the new one at any moment."""
+
+    retryable = True
+
+
 class Credentials:
     """The user and the current token of one dispatcher."""
 
-    def __init__(self, user: str, password: str) -> None:
+    def __init__(self, user: str, password: str, password_file: str | None = None) -> None:
         self.user = user
         self.password = password
+        self._password_file = password_file
+        self._has_logged_in = False
         self._token: str | None = None
         self._authenticating = asyncio.Lock()
 
@@ -51,8 +77,26 @@ class Credentials:
         if self._token is None:
             async with self._authenticating:
                 if self._token is None:
-                    self._token = await authenticate()
+                    self._token = await self._log_in(authenticate)
+                    self._has_logged_in = True
         return _token_metadata(self._token)
+
+    async def _log_in(self, authenticate: Callable[[], Awaitable[str]]) -> str:
+        while True:
+            try:
+                return await authenticate()
+            except AuthFailedError as rejection:
+                if self._password_file is None:
+                    raise
+                rejected, cause = self.password, f"{self._password_file} lacks the current password of {self.user}"
+                try:
+                    self.password = await asyncio.to_thread(read_password, self._password_file, "password file")
+                except ConfigError as error:  # as while a program rewrites it
+                    cause = str(error)
+                if self.password == rejected:
+                    cause += "; its blanks, quotes and comments count" if has_stray_text(rejected) else ""
+                    kind = OutdatedPasswordError if self._has_logged_in else AuthFailedError
+                    raise kind(f"{rejection}: {cause}") from None
 
     @property
     def cached_metadata(self) -> Metadata | None:

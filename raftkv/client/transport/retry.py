@@ -25,6 +25,7 @@ from enum import Enum
 from random import Random
 
 from raftkv.client.transport.channel import UnaryCall
+from raftkv.client.transport.credentials import OutdatedPasswordError
 from raftkv.client.transport.exchange import LIMIT_ADVICE, NO_VERDICT
 from raftkv.client.transport.method import Repeat
 from raftkv.errors import (
@@ -58,7 +59,7 @@ MAX_BACKOFF_S = 1.0
 MAX_OVERLOAD_BACKOFF_S = 4.0
 """After "too many requests". With thousands of clients, one retry of each in a second may be all that a node can reject."""
 
-REJECTED_UNPROCESSED = (NoLeaderError, NotLeaderError, LearnerError, TooManyRequestsError)
+REJECTED_UNPROCESSED = (NoLeaderError, NotLeaderError, LearnerError, TooManyRequestsError, OutdatedPasswordError)
 """Errors that a server sends before it has done anything."""
 REJECTED_FOR_ROLE = (LearnerError, NotLeaderError)
 """A member sends these for as long as it has its role, which may be for ever."""

@@ -118,4 +118,6 @@ def _client(config: ServerConfig, members: Sequence[Member]) -> Client:
         )
     user, _, inline = clean_text(os.environ.get("RAFTKV_USER", "")).partition(":")
     password = os.environ.get("RAFTKV_PASSWORD", "").strip("\r\n") or inline
-    return Client(endpoints, user=user or None, password=password, tls=tls)
+    return Client(
+        endpoints, user=user or None, password=password, password_file=os.environ.get("RAFTKV_PASSWORD_FILE"), tls=tls
+    )

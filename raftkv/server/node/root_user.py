@@ -9,10 +9,11 @@ from pathlib import Path
 
 import structlog
 
-from raftkv.errors import ConfigError, RequestError, UserAlreadyExistsError
+from raftkv.client.transport.credentials import read_password
+from raftkv.errors import RequestError, UserAlreadyExistsError
 from raftkv.pb import rpc
 from raftkv.server.replica.replica import Replica
-from raftkv.server.state.auth.passwords import MAX_PASSWORD_BYTES, PasswordHasher
+from raftkv.server.state.auth.passwords import PasswordHasher
 from raftkv.server.state.command import AUTH_ENABLE, USER_ADD, USER_CHANGE_PASSWORD, USER_DELETE, USER_GRANT_ROLE, body
 from raftkv.setting_text import has_stray_text
 
@@ -25,14 +26,7 @@ ROOT = "root"
 
 def read_root_password(path: Path) -> str:
     """Returns the file's only line. Raises ConfigError."""
-    try:
-        password = path.read_text(encoding="utf-8-sig").strip("\r\n")
-    except OSError as error:
-        raise ConfigError(f"--root-password-file: cannot read {path}: {error.strerror}") from None
-    except UnicodeError:
-        raise ConfigError(f"--root-password-file: cannot read {path}: save the file as UTF-8") from None
-    if not 0 < len(password.encode()) <= MAX_PASSWORD_BYTES or not password.isprintable():
-        raise ConfigError(f"--root-password-file: {path} must have one line of 1 to {MAX_PASSWORD_BYTES} bytes")
+    password = read_password(path, "--root-password-file")
     if has_stray_text(password):
         log.warning("blanks, quotes and comments in --root-password-file are part of the password")
     return password

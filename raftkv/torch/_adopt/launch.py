@@ -34,7 +34,9 @@ IMPLIED = {"embed": True, "master_addr": "rank0"}
 RESERVED = frozenset({*EMBED_OPTIONS, "master_addr"} - {"embed_dir"})
 RESERVED_BY_STATIC = frozenset({"slot", "rank_order", "shrink_to"})
 CREDENTIALS = frozenset({"user", "password", "ca_file", "cert_file", "key_file"})
-ACCESS_VARIABLES = tuple(f"RAFTKV_{name}" for name in ("ENDPOINTS", "USER", "PASSWORD", "CACERT", "CERT", "KEY"))
+ACCESS_VARIABLES = tuple(
+    f"RAFTKV_{name}" for name in ("ENDPOINTS", "USER", "PASSWORD", "PASSWORD_FILE", "CACERT", "CERT", "KEY")
+)
 _ALL_OPTIONS = {**OPTIONS, **ADOPT_OPTIONS}
 
 

@@ -86,7 +86,7 @@ def _access(parameters: RendezvousParameters) -> Access:
     elif options.text("password"):
         password = options.text("password")
     tls = tls_from(*(options.text(name) for name in ("ca_file", "cert_file", "key_file"))) or given.tls
-    return Access(parameters.endpoint or given.endpoints, user, password, tls)
+    return Access(parameters.endpoint or given.endpoints, user, password, tls, None if password else given.password_file)
 
 
 def check_names(given: Mapping[str, Any]) -> None:
