@@ -66,7 +66,7 @@ class Removal(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """What a command will remove."""
+    """The items that a command will remove."""
 
     keys: QueueKeys
     removals: list[Removal]

@@ -14,6 +14,8 @@ Marks and tickets only choose an item. The comparisons of the claim (`delivery`)
 """
 
 from collections.abc import Sequence
+from itertools import batched, pairwise
+from math import ceil
 from typing import NamedTuple
 
 from raftkv.errors import QuotaExceededError
@@ -26,6 +28,8 @@ LOOK_AHEAD = 8
 """The keys that a window has in addition to those that the last search has needed."""
 MARK_EVERY = 32
 """The number of claims between two marks."""
+FAN_OUT = 10
+"""The parts into which one request of a search divides the marks."""
 REMEMBERED_QUEUES = 64
 """For each client."""
 
@@ -47,7 +51,7 @@ class Window(NamedTuple):
 
 
 class Backlog:
-    """What one client remembers about a queue. Any of it may be outdated, and several tasks may search at the same time."""
+    """One client's hints for searching a queue. They may be outdated, and several tasks may search at the same time."""
 
     def __init__(self, keys: QueueKeys) -> None:
         self.contended = False
@@ -77,29 +81,49 @@ class Backlog:
     async def choose(self, calls: UnaryKV, ticket: int = 0) -> kv.KeyValue | None:
         """Returns the item to claim, without its value; None: no item is available."""
         marks, at, size = self._marks, self._last_mark, self._size
-        low, high = 0, len(marks)
-        while True:  # a binary search among the marks
+        may_advance = True
+        while True:
             window = await self._read(calls, marks[at], size, ticket)
             if window.skips_items:
-                low, high = (low if low < at else 0), at
+                candidates = range(at)
             elif window.is_enough:
                 break
-            elif window.available or high - at == 1:
+            elif may_advance and not window.available and at + 1 < len(marks):
+                candidates = range(at, len(marks))
+            else:
                 size *= 4
                 continue
-            else:
-                low = at
-            at = (low + high) // 2
+            at = await self._search(calls, marks, candidates)
+            may_advance, size = False, max(size, MARK_EVERY + LOOK_AHEAD)
         self._remember(marks, at, window)
         if ticket or not window.available:
             self.contended = window.tickets > 1 and bool(window.available)
         return window.items[window.available[-1]] if window.available else None
 
+    async def _search(self, calls: UnaryKV, marks: list[bytes], candidates: range) -> int:
+        """Returns the position of the first mark that is followed by unequal numbers of items and claims, or else of the last one."""
+        while len(candidates) > 1:
+            step = ceil(len(candidates) / FAN_OUT)
+            starts = candidates[::step]
+            reads = [count for first, end in pairwise(starts) for count in self._counts(marks[first], marks[end])]
+            counts = [each.response_range.count for each in (await calls.txn(txn([], map(get, reads)))).responses]
+            part = next(
+                (part for part, (items, claims) in enumerate(batched(counts, 2, strict=True)) if items != claims),
+                len(starts) - 1,
+            )
+            candidates = candidates[part * step :][:step]
+        return candidates[0]
+
+    def _counts(self, first: bytes, end: bytes) -> list[rpc.RangeRequest]:
+        """Counts the items and the claims between two names."""
+        folders = self._keys.items, self._keys.claims
+        return [rpc.RangeRequest(key=each + first, range_end=each + end, count_only=True) for each in folders]
+
     async def _read(self, calls: UnaryKV, mark: bytes, size: int, ticket: int) -> Window:
         folders = self._keys.items, self._keys.claims
         reads = [rpc.RangeRequest(key=each + mark, range_end=prefix_end(each), limit=size, keys_only=True) for each in folders]
         if mark:
-            reads += [rpc.RangeRequest(key=each, range_end=each + mark, count_only=True) for each in folders]
+            reads += self._counts(b"", mark)
         if ticket:
             reads.append(under(self._keys.tickets, keys_only=True))
             reads[-1].max_create_revision = ticket

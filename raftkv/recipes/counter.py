@@ -32,7 +32,7 @@ PACE_PER_ADDITION = 4
 
 
 class Pace(NamedTuple):
-    """What a client remembers of its last addition to a contended counter."""
+    """A client's backoff after its last addition to a contended counter."""
 
     pause_s: float
     """The mean pause before the next one."""

@@ -226,7 +226,7 @@ def _size(clients: Iterable[_Client]) -> int:
 
 
 class _Usage:
-    """What one read has shown."""
+    """The holds and the limit at one revision."""
 
     def __init__(self, keys: _Keys, revision: int, held: Sequence[kv.KeyValue], ahead: Sequence[kv.KeyValue] = ()) -> None:
         self.revision = revision
@@ -329,7 +329,7 @@ class _Acquisition:
             elif waiting_for is None:
                 raise NotAcquiredError(self._name)
             else:
-                self._outlast_outages()
+                self._remove_call_timeout()
                 call_back(waiting_for, usage.holds[0][0].key)
                 await changed(self._session.store, keys.held, prefix_end(keys.held), usage.revision)
             usage = await keys.read(self._calls, line_before=line_before)
@@ -339,12 +339,12 @@ class _Acquisition:
         if usage.stored_limit is None and not usage.passed_limits():
             usage = await self._keys.read(self._calls, line_before=entry.place.revision)
         self._checked_limit(usage)
-        self._outlast_outages()
+        self._remove_call_timeout()
         store, line = self._session.store, Waiters(self._keys.line)
         if not await wait_at_front(store, line, entry, waiting_for):
             await wait_for_turn(store, line, entry.place, waiting_for=waiting_for)
 
-    def _outlast_outages(self) -> None:
+    def _remove_call_timeout(self) -> None:
         """A client that has begun to wait continues to wait while the cluster is unreachable."""
         self._calls, self._within_s = self._session.store, inf
 
