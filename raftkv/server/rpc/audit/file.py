@@ -21,7 +21,7 @@ from raftkv.server.threads import block_sigusr1
 log = structlog.get_logger(__name__)
 
 MAX_QUEUED_BYTES: Final = 8 * 1024 * 1024
-INTERVAL_S: Final = 0.05
+INTERVAL_S: Final = 0.1
 """The thread polls, because waking it for each line would cost more than the line."""
 CLOSE_TIMEOUT_S: Final = 1.0
 

@@ -4,9 +4,8 @@ A proposal is followed to its end even if its client disconnects, because it is 
 transports, which see the errors of all methods.
 """
 
-import weakref
-from asyncio import CancelledError
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from asyncio import CancelledError, Future, ensure_future
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Any, Final
 
@@ -16,7 +15,7 @@ from raftkv.pb.update import UpdateRequest
 from raftkv.reply import Reply
 from raftkv.server.encoding.txn import read_plain_txn
 from raftkv.server.replica.replica import Replica
-from raftkv.server.rpc.audit.facts import Facts, deletes_range, put_facts, target_of, txn_changes, update_changes
+from raftkv.server.rpc.audit.facts import Facts, deletes_range, target_of, txn_changes, update_changes
 from raftkv.server.rpc.audit.log import OK, UNKNOWN, AuditLog, action_of
 from raftkv.server.rpc.method import Call, RpcMethod
 
@@ -67,14 +66,13 @@ class _AuditedMethod:
         if not self._records_all and not self._is_notable(request, call):
             return self._handler(request, call)
         outcome = self._handler(request, call)
-        if type(outcome) is not Reply:
-            recorded = _recorded(outcome, self, request, call)
-            if isinstance(outcome, Coroutine):  # never awaited if the call is cancelled before its task starts
-                weakref.finalize(recorded, outcome.close)
-            return recorded
         pending = _PendingChange(self, request, call)
-        outcome.add_done_callback(pending.settle)
-        return pending.response
+        if type(outcome) is Reply:
+            outcome.add_done_callback(pending.forward)
+            return pending.response
+        task = ensure_future(outcome)
+        task.add_done_callback(pending.observe)
+        return task
 
     def _is_notable(self, request: Any, call: Call) -> bool:
         action = self._action
@@ -87,15 +85,15 @@ class _AuditedMethod:
         return self._is_administrative
 
     def succeeded(self, request: Any, call: Call, response: Any) -> None:
+        revision = self._replica.store.revision
+        if self._action == "Put" and response == self._replica.encoded_header(revision):  # the usual response needs no parser
+            self._audit.put(call, request, revision)
+            return
         if isinstance(response, list):
             response = response[-1]  # the header is in the last piece, and the others may have many megabytes
         if isinstance(response, bytes):
             response = self._response_type.FromString(response)
-        revision: int = response.header.revision or self._replica.store.revision
-        if self._action == "Put":
-            self._audit.changed(call, "Put", put_facts(request), revision, notable=False)
-        else:
-            self._record(request, call, response, revision, OK)
+        self._record(request, call, response, response.header.revision or revision, OK)
 
     def failed(self, request: Any, call: Call, error: BaseException) -> None:
         if isinstance(error, _MAY_BE_APPLIED):
@@ -129,7 +127,7 @@ class _AuditedMethod:
 
 
 class _PendingChange:
-    """Forwards the result of a proposal. A client that leaves cancels only `response`."""
+    """Records the result of a proposal or a task. A client that leaves cancels `response` or the task, but no proposal."""
 
     __slots__ = ("_call", "_method", "_request", "response")
 
@@ -139,7 +137,7 @@ class _PendingChange:
         self._call = call
         self.response: Reply[Any] = Reply()
 
-    def settle(self, outcome: Reply[Any]) -> None:
+    def forward(self, outcome: Reply[Any]) -> None:
         error = outcome.exception()
         if error is None:
             result = outcome.result()
@@ -151,12 +149,9 @@ class _PendingChange:
             if not self.response.done():
                 self.response.set_exception(error)
 
-
-async def _recorded(outcome: Awaitable[Any], method: _AuditedMethod, request: Any, call: Call) -> Any:
-    try:
-        response = await outcome
-    except BaseException as error:
-        method.failed(request, call, error)
-        raise
-    method.succeeded(request, call, response)
-    return response
+    def observe(self, task: Future[Any]) -> None:
+        error = CancelledError() if task.cancelled() else task.exception()
+        if error is None:
+            self._method.succeeded(self._request, self._call, task.result())
+        else:
+            self._method.failed(self._request, self._call, error)

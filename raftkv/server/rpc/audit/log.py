@@ -8,11 +8,10 @@
 A flood is counted by action, outcome, user and host, so that one client cannot hide the lines of others.
 """
 
-import json
 import time
 from asyncio import TimerHandle
 from collections.abc import Callable, Iterable
-from json.encoder import encode_basestring_ascii
+from json.encoder import encode_basestring_ascii as quoted
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,7 +21,7 @@ from google.protobuf.message import DecodeError, Message
 from raftkv.errors import NoPasswordUserError, NotAllowedError, RequestError
 from raftkv.pb import rpc
 from raftkv.server.replica.replica import Replica
-from raftkv.server.rpc.audit.facts import MAX_TEXT, Facts, printable, target_of
+from raftkv.server.rpc.audit.facts import MAX_TEXT, Facts, printable, put_facts, target_of
 from raftkv.server.rpc.audit.file import AuditFile
 from raftkv.server.rpc.method import Call, RpcMethod
 
@@ -58,8 +57,8 @@ class AuditLog:
         self._counts: dict[str, dict[tuple[str, str, str], int]] = {}
         """The lines of this window by outcome, and then by action, user and host."""
         self._window: TimerHandle | None = None
-        self._second = (-1, "")
-        """The last second with a line, and how such lines begin."""
+        self._last_start = (-1, "")
+        """The millisecond of the last line, and how that line begins."""
         self._file = None if path is None else AuditFile(path, self._gap_line)
         self.has_file = path is not None
 
@@ -86,6 +85,17 @@ class AuditLog:
             self._file.append(self._line(action, outcome, user, call.peer, facts, revision=revision))
         if notable and self._admits(action, outcome, user, call.peer):
             _log(action, outcome, user, call.peer, facts, revision=revision)
+
+    def put(self, call: Call, request: rpc.PutRequest, revision: int) -> None:
+        """As `changed`, but faster for the usual put."""
+        key = request.key
+        if self._file is None or request.lease or len(key) > MAX_TEXT or not key.isascii():
+            self.changed(call, "Put", put_facts(request), revision, notable=False)
+            return
+        self._file.append(
+            f'{self._line_start()},"action":"Put","outcome":"ok","user":{quoted(_user(call))},"address":"{call.peer}",'
+            f'"key":{quoted(key.decode())},"revision":{revision}}}\n'
+        )
 
     def failed(self, call: Call, error: RequestError, request: Message | None = None) -> None:
         """Records the error if it is a denial. `request`: the one of a stream that was denied."""
@@ -144,22 +154,26 @@ class AuditLog:
     # --- JSON Lines -------------------------------------------------------------------------------------------------
 
     def _line(self, action: str, outcome: str, user: str, address: str, facts: Facts, *, revision: int = 0) -> str:
-        """Formats the object itself, because json.dumps and strftime would take a tenth of a put's time."""
-        milliseconds = int(self._unix_time() * 1000)
-        second, start = self._second
-        if milliseconds // 1000 != second:
-            second = milliseconds // 1000
-            start = time.strftime('{"time":"%Y-%m-%dT%H:%M:%S.', time.gmtime(second))
-            self._second = (second, start)
+        """Formats the object itself, because json.dumps would take a tenth of a put's time."""
         rest = ""
         for name, fact in facts.items():
-            rest += f',"{name}":{encode_basestring_ascii(fact) if isinstance(fact, str) else json.dumps(fact)}'
+            rest += f',"{name}":{quoted(fact) if isinstance(fact, str) else str(fact).lower()}'
         if revision:
             rest += f',"revision":{revision}'
-        return (
-            f'{start}{str(1000 + milliseconds % 1000)[1:]}Z","member":"{self._member}","action":{encode_basestring_ascii(action)},'
-            f'"outcome":"{outcome}","user":{encode_basestring_ascii(user)},"address":{encode_basestring_ascii(address)}{rest}}}\n'
-        )
+        return f'{self._line_start()},"action":{quoted(action)},"outcome":"{outcome}","user":{quoted(user)},"address":"{address}"{rest}}}\n'
+
+    def _line_start(self) -> str:
+        """Returns the time and the member. Lines of the same millisecond share the text, and those of a second most of it."""
+        now = int(self._unix_time() * 1000)
+        before, text = self._last_start
+        if now != before:
+            if now // 1000 == before // 1000:
+                second = text[: text.index(".")]
+            else:
+                second = time.strftime('{"time":"%Y-%m-%dT%H:%M:%S', time.gmtime(now // 1000))
+            text = f'{second}.{str(1000 + now % 1000)[1:]}Z","member":"{self._member}"'
+            self._last_start = (now, text)
+        return text
 
     def _gap_line(self, lines: int) -> str:
         """Called by the file's thread."""

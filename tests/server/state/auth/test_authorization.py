@@ -14,6 +14,7 @@ from raftkv.errors import (
     UserEmptyError,
 )
 from raftkv.pb import (
+    clients,
     command,
     election,
     health,
@@ -24,6 +25,7 @@ from raftkv.pb import (
     reflection_v1alpha,
     rendezvous,
     rpc,
+    space,
     torchft,
     update,
 )
@@ -33,7 +35,21 @@ from raftkv.server.state.auth.store import NODE, AuthInfo
 from raftkv.server.state.command import COMMANDS, CommandPermission
 from tests.server.state.auth.making import ROOT, AuthMachine, cluster_of_three_users, grant
 
-FILES = (rpc, lock, election, health, owners, quota, reflection, reflection_v1alpha, rendezvous, torchft, update)
+FILES = (
+    rpc,
+    clients,
+    space,
+    lock,
+    election,
+    health,
+    owners,
+    quota,
+    reflection,
+    reflection_v1alpha,
+    rendezvous,
+    torchft,
+    update,
+)
 OPEN = {
     "/etcdserverpb.Auth/Authenticate",
     "/grpc.health.v1.Health/Check",
