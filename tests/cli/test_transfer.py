@@ -203,6 +203,7 @@ def test_an_import_is_one_transaction_where_that_fits(store, count, size, transa
     printed = store.load(lines(numbered(count, "v" * size)))
     assert len({each.mod_revision for each in store.stored().values()}) == transactions
     assert ("do not fit into one transaction" in printed) == (transactions > 1)
+    assert ("the input has no keys" in printed) == (count == 0)
 
 
 def test_scattered_keys_are_compared_too(store):
@@ -220,6 +221,15 @@ def test_a_key_that_a_client_changes_meanwhile_is_a_conflict(store, tmp_path, mo
     assert run(["--endpoints", store.endpoint, *store.importing(str(file), "--overwrite")]) == 1
     assert f'changed key "{store.prefix}{key}" during the import. {written} of' in capsys.readouterr().err
     assert store.values()[key.encode()] == b"theirs"
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(("key", "code"), [("0150", 1), ("0150-other", 0)])
+def test_in_an_empty_prefix_only_keys_of_the_input_conflict(store, tmp_path, monkeypatch, *, key, code):
+    (file := tmp_path / "keys.jsonl").write_bytes(lines(numbered(200)))
+    before_transaction(monkeypatch, 2, lambda: store.client.put(store.prefix + key, "theirs"))
+    assert run(["--endpoints", store.endpoint, *store.importing(str(file))]) == code
+    assert (store.values()[key.encode()], len(store.values())) == (b"theirs", 129 if code else 201)
 
 
 @pytest.mark.slow
@@ -260,6 +270,14 @@ def test_a_user_works_within_its_prefixes(start_cluster, target):
     assert not store.run(ann, "export", "/a/").stdout
     store.run(ann, "import", "-", text=text + lines({"/c/x": "3"}))
     assert store.run(ann, "export", "/a/").stdout == text
+
+
+@pytest.mark.slow
+def test_both_commands_wait_for_a_rate_quota(raftkv_node):
+    store = Store(raftkv_node.endpoints[0], None)
+    store.run("quota", "set", store.prefix, "--requests-per-second", "3")
+    assert "400 created" in store.load(lines(numbered(400)))
+    assert len(store.run("export", store.prefix).stdout.splitlines()) == 400
 
 
 def test_a_terminal_shows_progress(store, tmp_path):

@@ -28,7 +28,7 @@ _VALID_FOR = click.option("--valid-for", type=DURATION, default=VALIDITY, show_d
 
 @click.group("cert", cls=Group)
 def cert() -> None:
-    """Create and renew certificates for members and clients.
+    """Create, renew and revoke certificates.
 
     Writes NAME.pem and NAME.key.pem. Only `renew --new-key` overwrites a key. Needs no cluster.
     """

@@ -125,6 +125,8 @@ def import_(
                 importer.load(read_records(iter(lines), drop_flags=drop_flags), *replace_prefix or (b"", b""))
         except OSError as error:
             raise ConfigError(f"cannot read {file}: {error.strerror}") from error
+        if not staging.keys and not importer.counts.leased:
+            click.echo("Warning: the input has no keys. If you expected some, check the command that wrote it.", err=True)
         with progress:
             cli.call(request)
         refused = importer.counts.overwritten and not overwrite

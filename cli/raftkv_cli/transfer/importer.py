@@ -12,14 +12,17 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import batched, chain
 
 import click
 
 from raftkv.client import Client
+from raftkv.client.request import ModRevision
 from raftkv.errors import (
     Code,
     PermissionDeniedError,
+    QuotaExceededError,
     RaftKVError,
     RequestError,
     RequestTooLargeError,
@@ -27,6 +30,7 @@ from raftkv.errors import (
 )
 from raftkv.pb import kv, rpc
 from raftkv_cli.progress import ProgressBar
+from raftkv_cli.rate_quota import within_rate_quota
 from raftkv_cli.transfer.pages import MAX_PAGE_KEYS, PAGE_BYTES, PagedReader
 from raftkv_cli.transfer.records import InputError, Record, quote_key
 from raftkv_cli.transfer.staging import Row, Staging
@@ -76,6 +80,8 @@ class Importer:
         self._equal: list[Row] = []
         """Keys that already have their value, without it. Incomplete once they exceed one transaction."""
         self._changed_bytes = 0
+        self._vacant = False
+        """Whether the cluster had no key between the first and the last key of the input."""
         self._written = 0
         self._announced = False
 
@@ -96,6 +102,10 @@ class Importer:
     async def compare(self, client: Client) -> None:
         """Counts and stages the changes. Raises InputError for one that exceeds the request limit."""
         counts, reader, done, largest = self.counts, PagedReader(client), 0, 0
+        if self._staging.keys > self._limits.txn_ops:
+            first, last = self._staging.bounds()
+            with suppress(PermissionDeniedError):
+                self._vacant = not (await client.range(first, last + b"\0", limit=1, keys_only=True)).kvs
         for rows in _batches(self._staging.input(), Limits(PAGE_BYTES, MAX_PAGE_KEYS)):
             found = await self._read(client, reader, [key for key, _, _ in rows])
             changes = []
@@ -176,9 +186,8 @@ class Importer:
 
     async def _send(self, client: Client, rows: list[Row], equal: list[Row]) -> None:
         """Splits a transaction that the members reject because of its size."""
-        request = _request(rows, equal)
         try:
-            response = await client.txn(request.compare, request.success)
+            response = await self._transact(client, rows, equal)
         except RequestError as error:
             if not _exceeds_limit(error):
                 raise
@@ -198,6 +207,16 @@ class Importer:
         self.counts.transactions += 1
         self.counts.revision = response.header.revision
         self._progress.show("writing", self._written, self.counts.changes)
+
+    async def _transact(self, client: Client, rows: list[Row], equal: list[Row]) -> rpc.TxnResponse:
+        """In a vacant range, one compare of the range replaces those of its keys, which would double the members' work."""
+        if self._vacant and len(rows) > 2 and not equal and not any(mod_revision for _, _, mod_revision in rows):
+            vacant = ModRevision(min(rows)[0], max(rows)[0] + b"\0") == 0
+            response = await within_rate_quota(partial(client.txn, [vacant], _request(rows, guarded=False).success))
+            if response.succeeded:
+                return response
+        request = _request(rows, equal)
+        return await within_rate_quota(partial(client.txn, request.compare, request.success))
 
     async def _conflict(self, client: Client, rows: list[Row]) -> click.ClickException:
         found = await self._read_each(client, [key for key, _, _ in rows])
@@ -230,7 +249,8 @@ class Importer:
     async def _read_each(self, client: Client, keys: Sequence[bytes]) -> dict[bytes, kv.KeyValue]:
         found: dict[bytes, kv.KeyValue] = {}
         for some in batched(keys, READS_AT_ONCE, strict=False):
-            for key, result in zip(some, await asyncio.gather(*map(client.get, some), return_exceptions=True), strict=True):
+            for key, first in zip(some, await asyncio.gather(*map(client.get, some), return_exceptions=True), strict=True):
+                result = await within_rate_quota(partial(client.get, key)) if isinstance(first, QuotaExceededError) else first
                 if isinstance(result, PermissionDeniedError):
                     raise click.ClickException(
                         f"{self._staging.record(key).place}: permission denied for key {quote_key(key)}; "
@@ -258,10 +278,10 @@ def _batches(rows: Iterable[Row], limits: Limits) -> Iterator[list[Row]]:
         yield batch
 
 
-def _request(rows: Sequence[Row], equal: Sequence[Row] = ()) -> rpc.TxnRequest:
-    """Puts `rows` if neither they nor `equal` have changed. Builds in place, which is three times faster than with `Put`."""
+def _request(rows: Sequence[Row], equal: Sequence[Row] = (), *, guarded: bool = True) -> rpc.TxnRequest:
+    """Puts `rows` if neither they nor `equal` have changed. Builds in place, which is faster than with `Put`."""
     request = rpc.TxnRequest()
-    for key, _, mod_revision in chain(rows, equal):
+    for key, _, mod_revision in chain(rows, equal) if guarded else ():
         request.compare.add(key=key, target=rpc.Compare.MOD, mod_revision=mod_revision)
     for key, value, _ in rows:
         put = request.success.add().request_put

@@ -1,11 +1,13 @@
 """Reads ranges in pages of bounded size."""
 
 from collections.abc import AsyncGenerator
+from functools import partial
 
 from raftkv.client import Client
 from raftkv.errors import RequestError
 from raftkv.pb import rpc
 from raftkv_cli.migration.source import TOO_MUCH
+from raftkv_cli.rate_quota import within_rate_quota
 
 FIRST_PAGE_KEYS = 32
 """Even with values at the default request limit, the response is within the client's limit of 64 MiB."""
@@ -24,7 +26,7 @@ class PagedReader:
         """Yields at least one page. All are read at `revision`; 0: at that of the first page."""
         while True:
             try:
-                page = await self._client.range(first, end, limit=self._limit, revision=revision)
+                page = await within_rate_quota(partial(self._client.range, first, end, limit=self._limit, revision=revision))
             except RequestError as error:
                 if error.code not in TOO_MUCH or self._limit == 1:
                     raise

@@ -158,7 +158,8 @@ def _parse(text: str, first_line: int, rule: str) -> Any:
     try:
         return _DECODER.decode(text)
     except json.JSONDecodeError as error:
-        problem = f"invalid JSON at column {error.colno} ({error.msg.removesuffix(' at')}); {rule}"
+        found = f", found {text[error.pos]!r}" if error.pos < len(text) else ""
+        problem = f"invalid JSON at column {error.colno} ({error.msg.removesuffix(' at')}{found}); {rule}"
         raise InputError(
             f"line {first_line + error.lineno - 1}", problem if is_unicode(text) and "\0" not in text else _NOT_UTF8
         ) from None

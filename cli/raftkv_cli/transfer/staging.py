@@ -32,6 +32,11 @@ class Staging:
     def record(self, key: bytes) -> Record:
         return Record(*self._database.execute("SELECT place, key, value FROM input WHERE key = ?", (key,)).fetchone())
 
+    def bounds(self) -> tuple[bytes, bytes]:
+        """Returns the first and the last key."""
+        first, last = self._database.execute("SELECT (SELECT min(key) FROM input), (SELECT max(key) FROM input)").fetchone()
+        return first, last
+
     def input(self) -> Iterator[Row]:
         return self._database.execute("SELECT key, value, 0 FROM input ORDER BY key")
 
