@@ -104,10 +104,12 @@ nav:
       - Run a cluster across zones or regions: operations/multi-region.md
       - TLS, mutual TLS and certificate rotation: operations/security.md
       - Authentication, users and roles (RBAC): operations/users.md
+      - Rotate a password without losing locks: operations/rotate-password.md
       - "Multi-tenancy: share a cluster between teams": operations/teams.md
       - Per-tenant quotas and rate limits: operations/quotas.md
       - Monitoring with Prometheus and Grafana: operations/monitoring.md
       - Snapshot backup and restore: operations/backups.md
+      - Export, copy and roll back keys: operations/export-and-import.md
       - Compaction, defrag and database size: operations/compaction.md
       - Rolling upgrade without downtime: operations/upgrades.md
       - Adding and removing cluster members: operations/members.md
@@ -119,6 +121,7 @@ nav:
       - Disaster recovery after quorum loss: operations/quorum-loss.md
       - Recover from data corruption or lost files: operations/damaged-data.md
       - Diagnose slow requests and high latency: operations/slow-requests.md
+      - Find who changed a key: operations/who-changed-a-key.md
   - Replace etcd:
       - Migrate from etcd to raftkv: operations/replacing-etcd.md
       - Run Dynamo, Mooncake and other etcd software: operations/software.md
@@ -148,6 +151,8 @@ nav:
       - Python client timeouts, retries and failover: reference/client-rules.md
       - Queue, service discovery and cache semantics: reference/recipe-rules.md
       - CLI behaviour and exit codes: reference/cli-rules.md
+      - "Inspecting keys: history, find and du": reference/inspecting-keys.md
+      - Export format and import rules: reference/export-format.md
       - HTTP JSON API and health endpoints: reference/gateway.md
       - Commands: reference/cli.md
       - Python API: reference/python.md
@@ -158,6 +163,7 @@ nav:
       - Cluster bootstrap, membership and data: reference/member-rules.md
       - RBAC permissions, auth tokens and quotas: reference/permissions.md
       - Prometheus metrics and dashboard: reference/metrics.md
+      - Audit log and connected clients: reference/audit.md
       - etcd compatibility and differences: reference/etcd-differences.md
       - "Store benchmarks: throughput and latency": reference/benchmarks.md
   - Internals:

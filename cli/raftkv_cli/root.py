@@ -26,6 +26,10 @@ SECTIONS = {
         "del": LazyCommand("raftkv_cli.commands.key_value:delete", "Remove a key or a range of keys."),
         "txn": LazyCommand("raftkv_cli.commands.transaction:txn", "Execute several operations as one transaction."),
         "watch": LazyCommand("raftkv_cli.commands.watch:watch", "Print changes of keys, until Ctrl-C."),
+        "history": LazyCommand("raftkv_cli.commands.history:history", "Show the earlier versions of a key."),
+        "find": LazyCommand("raftkv_cli.commands.find:find", "Search the names or values of keys."),
+        "export": LazyCommand("raftkv_cli.commands.transfer:export", "Write the keys of a prefix as JSON Lines."),
+        "import": LazyCommand("raftkv_cli.commands.transfer:import_", "Write the keys of a file to the cluster."),
         "lease": LazyCommand("raftkv_cli.commands.lease:lease", "Grant, show, renew and revoke leases."),
         "compact": LazyCommand("raftkv_cli.commands.key_value:compact", "Discard the history before a revision."),
         "compaction": LazyCommand(
@@ -61,7 +65,7 @@ SECTIONS = {
     "Running members": {
         "dev": LazyCommand("raftkv_cli.commands.dev:dev", "Run a small cluster on this machine."),
         "serve": LazyCommand("raftkv_cli.commands.serve:serve", "Run one member of a cluster."),
-        "cert": LazyCommand("raftkv_cli.commands.cert:cert", "Create and renew certificates for members and clients."),
+        "cert": LazyCommand("raftkv_cli.commands.cert:cert", "Create, renew and revoke certificates."),
     },
     "Inspecting a cluster": {
         "status": LazyCommand("raftkv_cli.commands.endpoint:status", "Show the state of each endpoint."),
@@ -70,6 +74,8 @@ SECTIONS = {
         "top": LazyCommand(
             "raftkv_cli.commands.top:top", "Show members, request rates, elections and jobs live, until q or Ctrl-C."
         ),
+        "du": LazyCommand("raftkv_cli.commands.du:du", "Show which keys use the space, including their old versions."),
+        "client": LazyCommand("raftkv_cli.commands.client:client", "List the connected clients."),
         "check": LazyCommand("raftkv_cli.commands.check:check", "Test the performance of the cluster by writing to it."),
         "log": LazyCommand("raftkv_cli.commands.log:log", "Print the Raft log of a stopped member."),
     },

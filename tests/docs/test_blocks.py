@@ -55,10 +55,12 @@ OTHER_PROGRAMS = {
     "touch",
     "traefik",
 }
-RUN_HERE = ("histories", "simulator", "slow-requests")
+RUN_HERE = ("export-and-import", "histories", "inspecting-keys", "simulator", "slow-requests")
 RUN_BY = {
     "README": "docs/test_tutorial.py",
     "users": "server/state/auth/test_guide.py",
+    "rotate-password": "client/test_password_file.py",
+    "who-changed-a-key": "server/node/test_audit.py",
     "quotas": "server/state/quotas/test_quotas_served.py",
     "software": "software/test_leader_kills.py",
     "cli": "cli/test_documentation.py",

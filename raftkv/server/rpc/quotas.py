@@ -42,12 +42,12 @@ class QuotasService:
     def set(self, request: pb.SetQuotaRequest, call: Call) -> Reply[Any]:
         """Sets a quota."""
         check_quota(request.quota)
-        return self._replica.propose(body(SET_QUOTA, call.body), request_id(call.metadata), call.auth_info)
+        return self._replica.propose(body(SET_QUOTA, call.body), request_id(call.metadata), call.auth_info, caller=call)
 
     def remove(self, request: pb.RemoveQuotaRequest, call: Call) -> Reply[Any]:
         """Removes a quota."""
         _check_name(request.prefix, request.role)
-        return self._replica.propose(body(REMOVE_QUOTA, call.body), request_id(call.metadata), call.auth_info)
+        return self._replica.propose(body(REMOVE_QUOTA, call.body), request_id(call.metadata), call.auth_info, caller=call)
 
     def get(self, request: pb.GetQuotaRequest, call: Call) -> Reply[Any]:
         """Returns a quota and its usage."""
@@ -59,7 +59,7 @@ class QuotasService:
                 raise QuotaNotFoundError
             return pb.GetQuotaResponse(header=self._header(), status=self._status(name))
 
-        return self._replica.read(work)
+        return self._replica.read(work, caller=call)
 
     def list(self, _request: pb.ListQuotasRequest, call: Call) -> Reply[Any]:
         """Returns all quotas whose prefixes the caller may read."""
@@ -69,7 +69,7 @@ class QuotasService:
             admits = self._replica.known_commands.by_all(CLAIM, is_in_log=self._tenant_quotas.has_claimed)
             return pb.ListQuotasResponse(header=self._header(), quotas=map(self._status, seen), admits_claims=admits)
 
-        return self._replica.read(work)
+        return self._replica.read(work, caller=call)
 
     def _may_see(self, call: Call, prefix: bytes) -> bool:
         try:

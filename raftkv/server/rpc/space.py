@@ -30,7 +30,7 @@ class SpaceService:
             self._authorizer.check(call, rpc.RangeRequest(key=request.key, range_end=request.range_end))
             return self._replica.store.measure_space(request)
 
-        response: MeasureSpaceResponse = await self._replica.read(begin, PAGE_SLICES * SLICE_ROWS)
+        response: MeasureSpaceResponse = await self._replica.read(begin, PAGE_SLICES * SLICE_ROWS, caller=call)
         revision = response.header.revision
         self._replica.fill_header(response.header)
         response.header.revision = revision
