@@ -31,9 +31,17 @@ from raftkv.client.transport.options import DialOptions, Transport, parse_transp
 from raftkv.client.transport.ping import ConnectionOptions
 from raftkv.client.transport.retry import CLIENT_ID_BYTES
 from raftkv.client.watch import WatchMethods
-from raftkv.errors import ArgumentError, ClientClosedError, ConfigError, RaftKVError
+from raftkv.errors import (
+    ArgumentError,
+    ClientClosedError,
+    ConfigError,
+    PermissionDeniedError,
+    QuotaNotFoundError,
+    RaftKVError,
+    UnimplementedError,
+)
 from raftkv.pb import rpc
-from raftkv.pb.quota import ListQuotasRequest, ListQuotasResponse
+from raftkv.pb.quota import ListQuotasRequest
 from raftkv.pb.update import UpdateRequest, UpdateResponse
 from raftkv.recipes.arguments import check_function, seconds, ttl, whole
 from raftkv.recipes.sessions import Sessions
@@ -149,7 +157,7 @@ class Client(
         store = WaitingKV(self)
         self._sessions = Sessions(store, self._get_dispatcher)
         self._sessions.update = self._update_on_raftkv
-        self._sessions.list_quotas = self._quotas_on_raftkv
+        self._sessions.may_limit_claims = self._may_limit_claims
         self._sessions.rng = self._rng
         self._sessions.key_owners = store.owners
         self._sessions.start_thread = threads.start_callback
@@ -172,8 +180,21 @@ class Client(
     async def _update_on_raftkv(self, request: UpdateRequest) -> UpdateResponse | None:
         return await self.call(UPDATE, request) if self._get_dispatcher().kind is ServerKind.RAFTKV else None
 
-    async def _quotas_on_raftkv(self) -> ListQuotasResponse | None:
-        return await self.call(QUOTA_LIST, ListQuotasRequest()) if self._get_dispatcher().kind is ServerKind.RAFTKV else None
+    async def _may_limit_claims(self, items: bytes) -> bool:
+        if self._get_dispatcher().kind is ServerKind.OTHER:
+            return False
+        try:
+            listed = await self.call(QUOTA_LIST, ListQuotasRequest(items=items))
+            if listed.HasField("limits_claims"):
+                return listed.limits_claims
+            with suppress(QuotaNotFoundError):  # 0.9 lists all quotas only to a user that may read all keys
+                await self.quota_get("")
+        except UnimplementedError:
+            return False
+        except PermissionDeniedError:
+            return True
+        covering = [each.quota for each in listed.quotas if items.startswith(each.quota.prefix)]
+        return any(quota.HasField("max_keys") or quota.HasField("max_bytes") for quota in covering)
 
     def _is_connected(self) -> bool:
         return self._dispatcher is not None and self._dispatcher.connection.endpoint is not None

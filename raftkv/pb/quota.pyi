@@ -66,18 +66,20 @@ class GetQuotaResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., status: _Optional[_Union[QuotaStatus, _Mapping]] = ...) -> None: ...
 
 class ListQuotasRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("items",)
+    ITEMS_FIELD_NUMBER: _ClassVar[int]
+    items: bytes
+    def __init__(self, items: _Optional[bytes] = ...) -> None: ...
 
 class ListQuotasResponse(_message.Message):
-    __slots__ = ("header", "quotas", "admits_claims")
+    __slots__ = ("header", "quotas", "limits_claims")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     QUOTAS_FIELD_NUMBER: _ClassVar[int]
-    ADMITS_CLAIMS_FIELD_NUMBER: _ClassVar[int]
+    LIMITS_CLAIMS_FIELD_NUMBER: _ClassVar[int]
     header: _rpc_pb2.ResponseHeader
     quotas: _containers.RepeatedCompositeFieldContainer[QuotaStatus]
-    admits_claims: bool
-    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., quotas: _Optional[_Iterable[_Union[QuotaStatus, _Mapping]]] = ..., admits_claims: _Optional[bool] = ...) -> None: ...
+    limits_claims: bool
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., quotas: _Optional[_Iterable[_Union[QuotaStatus, _Mapping]]] = ..., limits_claims: _Optional[bool] = ...) -> None: ...
 
 class RemoveQuotaRequest(_message.Message):
     __slots__ = ("prefix", "role")

@@ -32,8 +32,8 @@ from raftkv.recipes.waiters import CONFIRM_AFTER_S
 
 CHECK_QUOTAS_EVERY_S = 1.0
 UNSAFE_GET = (
-    "`get` could lose an item under the quota of {prefix!r} while a member runs 0.9 or is unreachable; the item stays in the "
-    "queue. Use `take`, or start all members with this version"
+    "`get` could lose an item to a quota while a member runs 0.9 or is unreachable; the items stay in the queue. "
+    "Use `take`, or start all members with this version"
 )
 _LOG = ClientLogger("undo", quiet=False)
 
@@ -42,6 +42,16 @@ async def read_item(calls: UnaryKV, key: bytes, revision: int) -> kv.KeyValue | 
     """An item with its value; None: it was changed or removed after `revision`."""
     stored = (await calls.range(one(key))).kvs
     return stored[0] if stored and stored[0].mod_revision == revision else None
+
+
+async def check_return(sessions: Sessions, keys: QueueKeys) -> None:
+    """Raises RecipeError if a quota could reject the return of a removed item, whose room producers may take at once."""
+    (items, checked_at), now = sessions.last_unlimited, asyncio.get_running_loop().time()
+    if sessions.may_limit_claims is None or (items == keys.items and now - checked_at < CHECK_QUOTAS_EVERY_S):
+        return
+    if await sessions.may_limit_claims(keys.items):
+        raise RecipeError(UNSAFE_GET)
+    sessions.last_unlimited = keys.items, now
 
 
 class Delivery:
@@ -84,26 +94,13 @@ class Delivery:
 
     async def remove(self) -> bool:
         """Removes the claimed item. False: the claim has ended, or the item was changed."""
-        await self._check_quotas()
+        await check_return(self._sessions, self.keys)  # the worker may have waited for long
         await self._run(self._remove)
         return self._removed
 
     async def take_back(self, failure: BaseException | None = None) -> None:
         """Leaves the item in the queue as it was before `claim`. `failure`: what has ended the worker's call."""
         await self._sessions.undo(self._take_back, f"the return of {self.item.key!r} to its queue", failure)
-
-    async def _check_quotas(self) -> None:
-        """Raises RecipeError if a quota could reject `_restore`, because producers may take the item's room at once."""
-        sessions, now = self._sessions, asyncio.get_running_loop().time()
-        if now < sessions.quotas_checked_until or sessions.list_quotas is None:
-            return
-        listed = await sessions.list_quotas()
-        quotas = [] if listed is None or listed.admits_claims else [each.quota for each in listed.quotas]
-        prefixes = [quota.prefix for quota in quotas if quota.HasField("max_keys") or quota.HasField("max_bytes")]
-        for prefix in filter(self.item.key.startswith, prefixes):
-            raise RecipeError(UNSAFE_GET.format(prefix=prefix.decode(errors="replace")))
-        if not prefixes:
-            sessions.quotas_checked_until = now + CHECK_QUOTAS_EVERY_S
 
     async def _run(self, step: Callable[[], Coroutine[Any, Any, None]]) -> None:
         limit = self._sessions.limit

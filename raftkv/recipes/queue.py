@@ -22,7 +22,7 @@ from raftkv.recipes.acquisition import delete_after, take_turn
 from raftkv.recipes.arguments import DEFAULT_TTL_S, MAX_ATTEMPTS, RETRY_DELAY_S
 from raftkv.recipes.backlog import Backlog
 from raftkv.recipes.cancellation import Cancellable
-from raftkv.recipes.delivery import Delivery, read_item
+from raftkv.recipes.delivery import Delivery, check_return, read_item
 from raftkv.recipes.held import Held, describe
 from raftkv.recipes.producer import Addition, Producer
 from raftkv.recipes.protocol import UnaryKV
@@ -165,6 +165,7 @@ class Queue(Cancellable):
 
         Raises:
             TimeoutError: There was no item within `timeout`.
+            RecipeError: A quota could keep an interrupted call from returning its item. Use `take`.
         """
         return (await self._get(timeout)).value
 
@@ -172,7 +173,7 @@ class Queue(Cancellable):
         seconds, clock = arguments.optional_seconds("timeout", timeout), asyncio.get_running_loop().time
         deadline = clock() + (inf if seconds is None else seconds)
         while True:
-            job = await self._claim(seconds)
+            job = await self._claim(seconds, removes=True)
             if await job._remove():  # of this module
                 return job
             seconds = max(0.0, deadline - clock())
@@ -209,9 +210,11 @@ class Queue(Cancellable):
             job._limit_time(self._time_limit_s)
         return job
 
-    async def _claim(self, timeout: float | None) -> Job:
+    async def _claim(self, timeout: float | None, *, removes: bool = False) -> Job:
         seconds = arguments.optional_seconds("timeout", timeout)
         async with self._unless_cancelled(), within(seconds or None, lambda: f"no item in the queue {self.name}"):
+            if removes:
+                await check_return(self._sessions, self._keys)
             try:
                 job = await self._claim_now()
             except LostError:  # it held nothing, so it continues with a new session

@@ -14,7 +14,6 @@ from random import Random
 from typing import Any, NoReturn
 
 from raftkv.errors import ClientClosedError, HeldAlreadyError, LeaseNotFoundError, RaftKVError
-from raftkv.pb.quota import ListQuotasResponse
 from raftkv.pb.update import UpdateRequest, UpdateResponse
 from raftkv.recipes.contenders import Owners
 from raftkv.recipes.log import ClientLogger
@@ -50,10 +49,10 @@ class Sessions:
         """Returns whether the cluster has responded since the last failure."""
         self.update: Callable[[UpdateRequest], Awaitable[UpdateResponse | None]] | None = None
         """Sends an atomic update, as `calls` would. It returns None if the server is not raftkv."""
-        self.list_quotas: Callable[[], Awaitable[ListQuotasResponse | None]] | None = None
-        """As `update`."""
-        self.quotas_checked_until = -inf
-        """Until this time of the event loop, no quota needs to be checked before a `get`."""
+        self.may_limit_claims: Callable[[bytes], Awaitable[bool]] | None = None
+        """Returns whether a quota may reject the claims of the items with a prefix."""
+        self.last_unlimited = (b"", -inf)
+        """The last prefix for which that was false, and the event loop's time then."""
         self.rng = Random(0)  # noqa: S311 (no secret)
         """For pauses. A client replaces it with its own."""
         self.cache_backoff = SharedBackoff()

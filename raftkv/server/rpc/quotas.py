@@ -61,13 +61,14 @@ class QuotasService:
 
         return self._replica.read(work, caller=call)
 
-    def list(self, _request: pb.ListQuotasRequest, call: Call) -> Reply[Any]:
+    def list(self, request: pb.ListQuotasRequest, call: Call) -> Reply[Any]:
         """Returns all quotas whose prefixes the caller may read."""
 
         def work() -> pb.ListQuotasResponse:
             seen = [name for name in self._tenant_quotas.quotas if self._may_see(call, name[0])]
             admits = self._replica.known_commands.by_all(CLAIM, is_in_log=self._tenant_quotas.has_claimed)
-            return pb.ListQuotasResponse(header=self._header(), quotas=map(self._status, seen), admits_claims=admits)
+            limits = not admits and self._tenant_quotas.limits_size(request.items)
+            return pb.ListQuotasResponse(header=self._header(), quotas=map(self._status, seen), limits_claims=limits)
 
         return self._replica.read(work, caller=call)
 

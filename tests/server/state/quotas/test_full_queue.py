@@ -102,7 +102,7 @@ async def test_get_refuses_under_a_quota_that_could_reject_the_return_of_its_ite
             queue, unlimited = client.queue("limited"), client.queue("unlimited")
             await queue.put_all(["a", "b"])
             await unlimited.put("c")
-            await client.quota_set("limited/", max_keys=100)
+            await client.quota_set("limited/", max_keys=3)
             await client.quota_set("unlimited/", max_watches=100)
             assert await unlimited.get(0) == b"c"
             with pytest.raises(RecipeError, match="Use `take`"):
