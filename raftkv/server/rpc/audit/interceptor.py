@@ -4,7 +4,7 @@ A proposal is followed to its end even if its client disconnects, because it is 
 transports, which see the errors of all methods.
 """
 
-from asyncio import CancelledError, Future, ensure_future
+from asyncio import CancelledError
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Any, Final
@@ -15,6 +15,7 @@ from raftkv.pb.update import UpdateRequest
 from raftkv.reply import Reply
 from raftkv.server.encoding.txn import read_plain_txn
 from raftkv.server.replica.replica import Replica
+from raftkv.server.rpc.audit.awaited import observed
 from raftkv.server.rpc.audit.facts import Facts, deletes_range, target_of, txn_changes, update_changes
 from raftkv.server.rpc.audit.log import OK, UNKNOWN, AuditLog, action_of
 from raftkv.server.rpc.method import Call, RpcMethod
@@ -70,9 +71,7 @@ class _AuditedMethod:
         if type(outcome) is Reply:
             outcome.add_done_callback(pending.forward)
             return pending.response
-        task = ensure_future(outcome)
-        task.add_done_callback(pending.observe)
-        return task
+        return observed(outcome, pending.record)
 
     def _is_notable(self, request: Any, call: Call) -> bool:
         action = self._action
@@ -127,7 +126,7 @@ class _AuditedMethod:
 
 
 class _PendingChange:
-    """Records the result of a proposal or a task. A client that leaves cancels `response` or the task, but no proposal."""
+    """Records the result of a handler. A client that leaves cancels `response`, but not the proposal behind it."""
 
     __slots__ = ("_call", "_method", "_request", "response")
 
@@ -139,19 +138,17 @@ class _PendingChange:
 
     def forward(self, outcome: Reply[Any]) -> None:
         error = outcome.exception()
+        result = outcome.result() if error is None else None
+        self.record(result, error)
+        if self.response.done():
+            return
         if error is None:
-            result = outcome.result()
-            self._method.succeeded(self._request, self._call, result)
-            if not self.response.done():
-                self.response.set_result(result)
+            self.response.set_result(result)
         else:
-            self._method.failed(self._request, self._call, error)
-            if not self.response.done():
-                self.response.set_exception(error)
+            self.response.set_exception(error)
 
-    def observe(self, task: Future[Any]) -> None:
-        error = CancelledError() if task.cancelled() else task.exception()
+    def record(self, result: Any, error: BaseException | None) -> None:
         if error is None:
-            self._method.succeeded(self._request, self._call, task.result())
+            self._method.succeeded(self._request, self._call, result)
         else:
             self._method.failed(self._request, self._call, error)
