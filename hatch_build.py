@@ -74,6 +74,7 @@ INTERPRETED = {
     "raftkv/server/http2/options.py",
     "raftkv/server/http2/server.py",  # asyncio's own classes, once per process or connection
     "raftkv/server/http2/http1_bridge.py",  # pages and JSON
+    "raftkv/server/rpc/audit/awaited.py",  # needs a weak reference to a coroutine
 }
 FATAL = ("Unsupported default attribute value", "Treating generator comprehension as list")
 """Warnings after which mypyc goes on, and makes something else than what is written: what breaks, or reads all at once."""
