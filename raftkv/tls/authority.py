@@ -2,8 +2,8 @@
 
 A renewal signs the same key and names again, so only the certificate has to be distributed. It replaces the key only on request.
 
-The replaced certificate stays valid, so NAME.replaced keeps it until its expiry. A revocation adds the serial numbers of a name's
-current and replaced certificates to the revocation list, ca.crl.
+A replaced certificate stays valid, so .issued/NAME/ keeps each one. A revocation adds their serial numbers to the revocation list,
+ca.crl. Up to 0.9 nothing was kept, so the record is complete only if it has the authority's first certificate.
 """
 
 import fcntl
@@ -25,10 +25,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftkv.atomic_file import replace_file
 from raftkv.errors import ConfigError
-from raftkv.tls.issuers import certificates_in
 from raftkv.tls.self_signed import CLOCK_SKEW, general_name
 
 CA = "ca"
+_RECORD = ".issued"
 MEMBER_USER = "raftkv-member"
 """The common name of all members. A common name is a user, so the name of a member could give it the roles of a person."""
 MAX_NAME_BYTES = 64
@@ -93,7 +93,7 @@ class Authority:
         file, key_file = self.files(name)
         with self._locked():
             old = self._issued(file)
-            known = [*self._replaced(name), old]
+            known = [*self._recorded(name), old]
             revoked = self._revoked()
             if not new_key and any(each.serial_number in revoked and each.public_key() == old.public_key() for each in known):
                 raise ConfigError(
@@ -106,8 +106,8 @@ class Authority:
                 extensions.append(x509.SubjectKeyIdentifier.from_public_key(key.public_key()))
             new = self._sign(issuer, old.subject, (key or old).public_key(), extensions)
             if name != CA:
-                kept = [each for each in known if each.not_valid_after_utc > self._now or each.serial_number in revoked]
-                replace_file(file.with_suffix(".replaced"), b"".join(each.public_bytes(Encoding.PEM) for each in kept))
+                self._record(name, old)
+                self._record(name, new)
             elif self.revocation_list.exists():
                 self._write_list(issuer, revoked)
             if key is not None:
@@ -116,25 +116,23 @@ class Authority:
         return new
 
     def revoke(
-        self, names: Sequence[str], copies: Sequence[Path] = (), *, old_keys: bool = False
+        self, names: Sequence[str], copies: Sequence[Path] = (), *, old_keys: bool = False, recorded_only: bool = False
     ) -> tuple[int, x509.CertificateRevocationList]:
         """Revokes all certificates of the names, and those in the files `copies`, or none after an error.
 
-        `old_keys`: spare the certificates of each name's current key. Returns how many were not revoked before, and the list, which
-        is valid as long as the authority.
+        `old_keys`: spare the certificates of each name's current key. `recorded_only`: accept an incomplete record.
+        Returns how many were not revoked before, and the list, which is valid as long as the authority.
         """
         issuer = self._issuer()
+        if names and not recorded_only and all(each.public_key() != issuer.key.public_key() for each in self._recorded(CA)):
+            raise ConfigError(
+                f"{self._folder / _RECORD} is missing or incomplete, as for an authority of raftkv 0.9, so earlier certificates of "
+                f"{', '.join(names)} could stay valid; nothing was revoked. Pass --recorded-only, and a copy of each earlier one with --file"
+            )
         with self._locked():
             certificates = [self._issued(file) for file in copies]
             for name in names:
-                current = self._issued(self.files(name)[0])
-                known = [*self._replaced(name), current]
-                chosen = [each for each in known if not old_keys or each.public_key() != current.public_key()]
-                if not chosen:
-                    raise ConfigError(
-                        f"{name} has no certificate with an old key: first run `raftkv cert renew {name} --new-key --dir {self._folder}`"
-                    )
-                certificates += chosen
+                certificates += self._to_revoke(name, old_keys=old_keys)
             if any(each.public_key() == issuer.key.public_key() for each in certificates):
                 raise ConfigError("an authority cannot revoke itself: replace it by one from `raftkv cert ca --dir NEW`")
             before = self._revoked()
@@ -158,9 +156,25 @@ class Authority:
             raise ConfigError(f"{file} was not issued by {self.files(CA)[0]}") from None
         return certificate
 
-    def _replaced(self, name: str) -> list[x509.Certificate]:
-        file = self.files(name)[0].with_suffix(".replaced")
-        return certificates_in(file.read_bytes()) if file.exists() else []
+    def _record(self, name: str, certificate: x509.Certificate) -> None:
+        folder = self._folder / _RECORD / name
+        folder.mkdir(parents=True, exist_ok=True)
+        replace_file(folder / f"{certificate.serial_number:x}.crt", certificate.public_bytes(Encoding.PEM), mode=0o644)
+
+    def _recorded(self, name: str) -> list[x509.Certificate]:
+        return [_read_certificate(file) for file in (self._folder / _RECORD / name).glob("*.crt")]
+
+    def _to_revoke(self, name: str, *, old_keys: bool) -> list[x509.Certificate]:
+        file, recorded = self.files(name)[0], self._recorded(name)
+        if recorded and not old_keys and not file.exists():  # its owner has the only copy
+            return recorded
+        current = self._issued(file)
+        chosen = [each for each in (*recorded, current) if not old_keys or each.public_key() != current.public_key()]
+        if not chosen:
+            raise ConfigError(
+                f"{name} has no certificate with an old key: first run `raftkv cert renew {name} --new-key --dir {self._folder}`"
+            )
+        return chosen
 
     def _revoked(self) -> dict[int, datetime]:
         """Returns the serial numbers in the revocation list, with the times of their revocation."""
@@ -250,10 +264,11 @@ class Authority:
         file, key_file = self.files(name)
         if os.path.lexists(file):
             raise ConfigError(
-                f"{file} exists: extend it with `raftkv cert renew {name} --dir {self._folder}`, or move it and its key away"
+                f"{file} exists: extend it with `raftkv cert renew {name} --dir {self._folder}`, and add --new-key for another key"
             )
         if os.path.lexists(key_file):
             raise ConfigError(f"{key_file} exists, and keys are never overwritten: move it away")
+        self._record(name, certificate)
         _create(key_file, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), 0o600)
         _create(file, certificate.public_bytes(Encoding.PEM), 0o644)
         return certificate

@@ -24,7 +24,7 @@ def read(name):
 
 
 def contents(pattern):
-    return {file: file.read_bytes() for file in Path().rglob(pattern)}
+    return {file: file.read_bytes() for file in Path().rglob(pattern) if file.is_file()}
 
 
 def verifies(options):
@@ -141,6 +141,28 @@ def test_a_revocation_includes_the_certificates_that_renewals_have_replaced(caps
     assert revoked() == serials | {read("a").serial_number}
     assert cert("renew root") == 2
     assert "raftkv cert renew root --new-key" in capsys.readouterr().err
+
+
+def test_a_revocation_includes_certificates_that_were_moved_away():
+    serials = set()
+    for name in ("laptop", "desktop"):
+        assert cert("client alice") == 0
+        serials.add(read("alice").serial_number)
+        Path(name).mkdir()
+        for file in Path("pki").glob("alice.*"):
+            file.move_into(name)
+    assert cert("revoke alice") == 0
+    assert revoked() == serials
+
+
+def test_without_a_complete_record_a_name_is_revoked_only_with_consent(capsys):
+    Path("pki/.issued").rename("lost")
+    old = read("root")
+    assert cert("renew ca") == cert("renew root --new-key") == cert("revoke") == 0
+    assert cert("revoke root --old-keys") == 2
+    assert (revoked(), "--recorded-only" in capsys.readouterr().err) == (set(), True)
+    assert cert("revoke root --old-keys --recorded-only") == 0
+    assert revoked() == {old.serial_number}
 
 
 def test_the_revocation_list_is_valid_as_long_as_the_authority():

@@ -9,6 +9,7 @@ from raftkv.server.http2 import ServerOptions
 from raftkv.server.peer import inbound, tcp
 from raftkv.server.peer.framing import MAX_FRAME_BYTES
 from raftkv.server.replica.components import ReplicaSettings
+from raftkv_cli.commands.cert import cert
 from raftkv_cli.root import raftkv
 
 TEXT = (Path(__file__).parents[2] / "docs" / "operations/security.md").read_text().partition("\n## Users and roles")[0]
@@ -19,6 +20,7 @@ CONFIG = ServerConfig()
 def test_every_flag_exists() -> None:
     known = {"--" + field.name.replace("_", "-") for field in fields(ServerConfig)}
     known |= {name for option in raftkv.params for name in option.opts}
+    known |= {name for command in cert.commands.values() for option in command.params for name in option.opts}
     assert set(re.findall(r"--[a-z][a-z0-9-]+", TEXT)) <= known | {"--no-password"}
 
 

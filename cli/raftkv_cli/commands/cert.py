@@ -109,8 +109,11 @@ def renew(*, names: tuple[str, ...], folder: Path, valid_for: float | None, new_
 @click.option(
     "--file", "copies", type=PathType(dir_okay=False), multiple=True, help="Revoke this certificate; may be repeated."
 )
+@click.option(
+    "--recorded-only", is_flag=True, help="For a CA of raftkv 0.9: accept that unrecorded certificates of NAME stay valid."
+)
 @_DIRECTORY
-def revoke(*, names: tuple[str, ...], old_keys: bool, copies: tuple[Path, ...], folder: Path) -> None:
+def revoke(*, names: tuple[str, ...], old_keys: bool, recorded_only: bool, copies: tuple[Path, ...], folder: Path) -> None:
     """Revoke certificates, including those that renewals have replaced.
 
     Writes ca.crl, which is valid as long as the CA. Copy it to the members, for --client-crl-file and --peer-crl-file; they reload it
@@ -119,7 +122,7 @@ def revoke(*, names: tuple[str, ...], old_keys: bool, copies: tuple[Path, ...], 
     if old_keys and not names:
         raise click.UsageError("--old-keys needs a NAME")
     authority = _authority(folder, DURATION(CA_VALIDITY))
-    added, written = authority.revoke(names, copies, old_keys=old_keys)
+    added, written = authority.revoke(names, copies, old_keys=old_keys, recorded_only=recorded_only)
     click.echo(
         f"Revoked {added} certificate{'' if added == 1 else 's'}. {authority.revocation_list} lists {len(written)}, "
         f"valid until {written.next_update_utc:%Y-%m-%d %H:%M} UTC; copy it to the members"

@@ -213,7 +213,7 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         reason = reason_of(exc) if isinstance(exc, ssl.SSLError) else str(exc or "the server closed the connection")
         if self._state is State.DIALLED and self._endpoint.tls and not isinstance(exc, ssl.SSLError):
-            reason += " after the TLS handshake: it may want a client certificate that it trusts and that has not expired (--cert, --key)"
+            reason += " after the TLS handshake: it may want a client certificate that it trusts and that has not expired or been revoked (--cert, --key)"
         self._shut(reason)
         if not self.closed.done():
             self.closed.set_result(None)

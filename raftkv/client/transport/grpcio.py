@@ -59,7 +59,7 @@ def _dial_reason(endpoint: ServerAddress, details: str) -> str:
     if endpoint.tls and re.search(r"(?i)handshake|certificate|verif", reason):
         return f"TLS: {reason}"
     if endpoint.tls:
-        advice = ": the server may want a TLS client certificate that it trusts and that has not expired (--cert, --key)"
+        advice = ": the server may want a TLS client certificate that it trusts and that has not expired or been revoked (--cert, --key)"
         return reason + advice if re.search("closed|reset|Broken pipe", reason) else reason
     return (
         f"{reason}: if the server speaks TLS, write https://{endpoint.authority}"
