@@ -152,6 +152,16 @@ def test_a_failed_export_keeps_the_old_file_and_cannot_be_imported_from_a_pipe(s
     assert {each: each.read_text() for each in tmp_path.iterdir()} == {file: "old"}
 
 
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_the_output_of_a_killed_export_cannot_be_imported(store, number):
+    overhead = len(json.dumps({"key": f"{store.prefix}0000", "value": ""})) + 1
+    store.put({b"%04d" % each: b"v" * (4096 - overhead) for each in range(200)})  # a full pipe would end with a line
+    with CommandLine(RAFTKV, [store.endpoint], "export", store.prefix) as export:
+        export.read_until(b"0000")
+        _, output, _ = export.end(number)
+    assert "has failed" in store.load(output, code=2)
+
+
 @pytest.mark.parametrize(
     ("last", "message"),
     [

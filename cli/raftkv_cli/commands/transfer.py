@@ -4,11 +4,12 @@ import sys
 from contextlib import nullcontext
 from dataclasses import asdict
 from pathlib import Path
+from select import PIPE_BUF
 from typing import TYPE_CHECKING, BinaryIO
 
 import click
 
-from raftkv.errors import CompactedError, ConfigError, RaftKVError
+from raftkv.errors import CompactedError, ConfigError
 from raftkv_cli.cli_context import CliContext, with_cli_context, write_all
 from raftkv_cli.command import Command
 from raftkv_cli.files import STDIO, is_regular_file, open_output
@@ -17,7 +18,7 @@ from raftkv_cli.formats.transfer import ExportResult, ImportResult
 from raftkv_cli.options.parameter_types import BYTES, REVISION, SIZE, Number, PathType
 from raftkv_cli.processes.signals import cleanup_on_stop, keyboard_interrupts
 from raftkv_cli.progress import ProgressBar, spinner
-from raftkv_cli.transfer.records import INCOMPLETE, encode_line, read_records
+from raftkv_cli.transfer.records import encode_line, read_records
 
 if TYPE_CHECKING:
     from raftkv.client import Client
@@ -147,27 +148,33 @@ def _check_options(cli: CliContext) -> None:
 
 
 async def _export(client: Client, prefix: bytes, revision: int, file: BinaryIO) -> ExportResult:
-    from asyncio import CancelledError
-
     from raftkv.client.request import key_range
     from raftkv_cli.transfer.pages import PagedReader
 
-    read = exported = 0
+    read, exported, rest = 0, 0, b""
     progress = ProgressBar("exporting")
     try:
         with nullcontext() if file.isatty() else progress:
             async for page in PagedReader(client).pages(*key_range(prefix, prefix=True), revision):
                 revision = revision or page.header.revision
                 lines = [encode_line(each.key, each.value) for each in page.kvs if not each.lease]
-                write_all(file, "".join(lines).encode())
-                file.flush()
+                rest = _write_into_a_line(file, rest + "".join(lines).encode())
                 progress.show("exporting", read + len(page.kvs), read + page.count)
                 read, exported = read + len(page.kvs), exported + len(lines)
-    except (RaftKVError, CancelledError) as error:
-        if exported:
-            write_all(file, INCOMPLETE)
-            file.flush()
-        if isinstance(error, CompactedError):
-            raise click.ClickException(f"revision {revision} has been compacted: export a later one") from error
-        raise
+    except CompactedError as error:
+        raise click.ClickException(f"revision {revision} has been compacted: export a later one") from error
+    write_all(file, rest)
+    file.flush()
     return ExportResult(exported, read - exported, revision)
+
+
+def _write_into_a_line(file: BinaryIO, lines: bytes) -> bytes:
+    """Returns the rest. Each write is atomic in a pipe and ends inside a line, so an import refuses the output of a killed export."""
+    start = 0
+    while len(lines) - start > PIPE_BUF:
+        end = start + PIPE_BUF
+        end -= 2 if b"\n" in lines[end - 1 : end + 1] else 0
+        write_all(file, lines[start:end])
+        file.flush()
+        start = end
+    return lines[start:]

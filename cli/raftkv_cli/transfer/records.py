@@ -4,6 +4,7 @@ import json
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
+from io import StringIO
 from itertools import chain
 from json.encoder import encode_basestring
 from typing import Any, NamedTuple
@@ -13,8 +14,6 @@ from raftkv_cli.formats import go
 from raftkv_cli.formats.terminal import visible
 from raftkv_cli.options.parameter_types import is_unicode
 
-INCOMPLETE = b'{"incomplete": true}\n'
-"""The last line of an export that has failed after its first page, so that an import in the same pipeline refuses it."""
 SHOWN_KEY_BYTES = 200
 
 _LINE_FIELDS = frozenset({"key", "key_base64", "value", "value_base64"})
@@ -75,7 +74,7 @@ def read_records(lines: Iterator[str], *, drop_flags: bool) -> Iterator[Record]:
         return _consul_records(start + "".join(lines), drop_flags=drop_flags)
     if _LISTING_START.match(start):
         return _listed_records(start + "".join(lines))
-    return _line_records(chain(start.removesuffix("\n").split("\n"), lines))
+    return _line_records(chain(StringIO(start), lines))
 
 
 def _line_records(lines: Iterable[str]) -> Iterator[Record]:
@@ -83,9 +82,10 @@ def _line_records(lines: Iterable[str]) -> Iterator[Record]:
         if not line.strip():
             continue
         place = f"line {number}"
-        fields = _parse(line.rstrip("\n"), number, "each line must be one JSON object")
-        if fields == {"incomplete": True}:
-            raise InputError(place, "the export that wrote this input has failed; repeat it")
+        rule = "each line must be one JSON object" + (
+            "" if line.endswith("\n") else "; an export that has failed ends like this"
+        )
+        fields = _parse(line.rstrip("\n"), number, rule)
         _check_fields(fields, _LINE_FIELDS, place)
         yield Record(place, _line_field(fields, "key", place), _line_field(fields, "value", place))
 
