@@ -85,6 +85,7 @@ async def test_a_rotation_loses_no_hold_and_no_event(cluster, file, shell_path, 
 
 def test_the_guide_works(cluster, file, shell_path):
     environment = os.environ | {"PATH": shell_path, "RAFTKV_ENDPOINTS": cluster.endpoints[0]}
+    environment |= {"RAFTKV_USER": "alice", "RAFTKV_PASSWORD_FILE": str(file)}
     with (
         BlockingClient(cluster.endpoints, user="alice", password_file=file) as client,
         Shell(file.parent, environment) as shell,

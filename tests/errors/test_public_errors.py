@@ -9,6 +9,7 @@ from raftkv import errors
 PACKAGE = Path(raftkv.__file__).parent
 DEFINITION = re.compile(r"^class ([A-Z]\w*)\([^)]*(?:Error|Exception)\b", re.MULTILINE)
 CAUGHT_INSIDE = {
+    "client/transport/credentials.py: OutdatedPasswordError",  # retried until the deadline; an AuthFailedError
     "client/transport/framing.py: FramingError",  # the connection fails its calls with ConnectionBrokenError
     "tcpstore/protocol.py: ProtocolError",  # the endpoint closes the connection
     "torch/_adopt/handshake.py: Declined",  # the launch runs on the backend of torch

@@ -99,6 +99,11 @@ def global_settings(context: click.Context) -> GlobalSettings:
     given: dict[str, Any] = {
         item.name: context.meta[_META + item.name] for item in fields(GlobalSettings) if _META + item.name in context.meta
     }
+    typed = context.meta.get(_TYPED, ())
+    if "password_file" not in typed and ("password" in typed or ("user" in typed and ":" in given["user"])):
+        given.pop("password_file", None)
+    if "password_file" in typed and "password" not in typed:
+        given.pop("password", None)
     return GlobalSettings(**given, work_timeout=given.get("command_timeout", inf))
 
 
@@ -108,6 +113,8 @@ def output_format(context: click.Context) -> str:
 
 
 _META = "raftkv_cli."
+_TYPED = _META + "typed"
+"""The settings from the command line. A password there overrides the variable of a password file, and vice versa."""
 
 _FLAG = {"is_flag": True}
 _FILE = {"metavar": "FILE", "type": expand_home}
@@ -167,3 +174,5 @@ def _store_value(context: click.Context, option: click.Parameter, value: Any) ->
         raise click.BadParameter("not valid UTF-8", context, option)
     if value is not None:
         context.meta[_META + option.setting] = value
+        if context.get_parameter_source(f"global_{option.setting}") is click.ParameterSource.COMMANDLINE:
+            context.meta.setdefault(_TYPED, set()).add(option.setting)
