@@ -143,13 +143,17 @@ class DevCluster:
             await asyncio.gather(*(asyncio.to_thread(member.stop) for member in self._members))
 
     async def _show_leader(self) -> None:
-        known = ""
+        known, is_denied = "", False
         async with Client([node.endpoint for node in self._nodes]) as client:
             while not self._stopping.is_set():
                 for member in self._members:
                     if member.failure is not None:
                         raise member.failure
-                leader = await _leader(client, self._nodes)
+                try:
+                    leader = await _leader(None if is_denied else client, self._nodes)
+                except NotAllowedError:  # each further denial would print an audit line
+                    is_denied = True
+                    continue
                 if leader != known:
                     _print_line(f"leader | {leader or 'none'}")
                     known = leader
@@ -169,15 +173,17 @@ def _print_line(text: str) -> None:
         click.echo(text)
 
 
-async def _leader(client: Client, nodes: list[DevNode]) -> str:
-    """Returns the name of the leader, or an empty string."""
+async def _leader(client: Client | None, nodes: list[DevNode]) -> str:
+    """Returns the name of the leader, or an empty string. Without a client it reads the metrics, which need no user."""
     for node in nodes:
-        try:
-            status = await client.status(node.endpoint, timeout=POLL_INTERVAL_S)
-        except NotAllowedError:
+        if client is None:
             if await asyncio.to_thread(reports_leadership, node.endpoint):
                 return node.name
             continue
+        try:
+            status = await client.status(node.endpoint, timeout=POLL_INTERVAL_S)
+        except NotAllowedError:
+            raise
         except RaftKVError:
             continue
         if status.leader == status.header.member_id:
