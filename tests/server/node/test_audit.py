@@ -121,7 +121,10 @@ def test_the_log_has_administrative_changes_and_deleted_ranges_but_no_plain_writ
     assert (quota["action"], quota["prefix"], quota["max_keys"]) == ("Quotas.Set", "/app/", 5)
     assert (password["action"], password["name"]) == ("UserChangePassword", "app")
     assert columns([added, removed], "action", "id") == [("MemberAdd", f"{member:x}"), ("MemberRemove", f"{member:x}")]
-    assert all(line["user"] == "root" and line["address"].startswith("127.0.0.1:") and line["revision"] for line in lines[8:])
+    assert all(
+        line["user"] == "root" and line["address"].startswith("127.0.0.1:") and line.keys() & {"revision", "current_revision"}
+        for line in lines[8:]
+    )
     assert "s3cret" not in cluster.nodes[0].log.read_text()
 
 
@@ -177,9 +180,9 @@ def test_the_file_has_the_key_and_revision_of_every_write(cluster: ServerCluster
         ("Put", "k" * 1024, None, first + 3),
         ("Put", "else", None, first + 4),
         ("DeleteRange", "plain", None, first + 4),
-        ("LeaseGrant", None, f"{lease:x}", first + 4),
+        ("LeaseGrant", None, f"{lease:x}", None),
         ("Put", "leased", f"{lease:x}", first + 5),
-        ("LeaseRevoke", None, f"{lease:x}", first + 6),
+        ("LeaseRevoke", None, f"{lease:x}", None),
     ]
     assert (lines[2]["key_base64"], lines[3]["key_size"]) == ("/w==", 5000)
     assert "s3cret" not in file.read_text()
@@ -193,7 +196,7 @@ def test_responses_in_pieces_are_recorded(cluster: ServerCluster, client: Blocki
     operation = rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=b"b", range_end=b"c", prev_kv=True))
     revision = client.call(TXN, txn([], [operation], [put(b"not", b"")])).header.revision
     lines = written(cluster, file)[10:]
-    assert columns(lines, "key", "revision") == [("a", revision - 1), ("b", revision)]
+    assert columns(lines, "key", "revision", "current_revision") == [("a", revision - 1, None), ("b", None, revision)]
     assert lines[0]["deleted"] == 5
 
 
@@ -283,6 +286,15 @@ def test_a_member_does_not_start_with_a_file_that_it_cannot_write(tmp_path: Path
         [], "serve", *urls, "--data-dir", str(tmp_path / "data"), "--audit-log", str(tmp_path / "no" / "file"), code=None
     )
     assert f"--audit-log: cannot write to {tmp_path}/no/file: No such file" in printed
+
+
+def test_a_request_that_changes_no_key_does_not_claim_the_last_revision(cluster, client, file):
+    revision = client.put("key", "value").header.revision
+    client.lease_revoke(client.lease_grant(60))
+    client.call(DELETE_RANGE, rpc.DeleteRangeRequest(key=b"x", range_end=b"y"))
+    cluster.wait_until(lambda: "DeleteRange" in file.read_text())
+    assert file.read_text().count(f'"revision":{revision}}}') == 1
+    assert file.read_text().count(f'"current_revision":{revision}}}') == 3
 
 
 def test_the_guide(cluster: ServerCluster, client: BlockingClient, file: Path, shell_path: str) -> None:

@@ -159,7 +159,7 @@ class AuditLog:
         for name, fact in facts.items():
             rest += f',"{name}":{quoted(fact) if isinstance(fact, str) else str(fact).lower()}'
         if revision:
-            rest += f',"revision":{revision}'
+            rest += f',"{_revision_field(action, outcome, facts)}":{revision}'
         return f'{self._line_start()},"action":{quoted(action)},"outcome":"{outcome}","user":{quoted(user)},"address":"{address}"{rest}}}\n'
 
     def _line_start(self) -> str:
@@ -180,6 +180,11 @@ class AuditLog:
         return self._line("*", "dropped", "*", "*", {"omitted": lines})
 
 
+def _revision_field(action: str, outcome: str, facts: Facts) -> str:
+    """The response to a request that has changed no key has the revision of an earlier write, which may be another user's."""
+    return "revision" if outcome == OK and (action == "Put" or facts.get("deleted")) else "current_revision"
+
+
 def _limit(outcome: str) -> int:
     return DENIALS_PER_WINDOW if outcome == DENIED else CHANGES_PER_WINDOW
 
@@ -193,5 +198,5 @@ def _user(call: Call) -> str:
 def _log(action: str, outcome: str, user: str, address: str, facts: Facts, *, revision: int = 0) -> None:
     line: Facts = {"action": action, "outcome": outcome, "user": user, "address": address, **facts}
     if revision:
-        line["revision"] = revision
+        line[_revision_field(action, outcome, facts)] = revision
     (log.info if outcome == OK else log.warning)("audit", **printable(line))
