@@ -50,19 +50,21 @@ class Gateway:
         *,
         metrics: Callable[[BaseRequest], Awaitable[Callable[[], bytes]]],
         max_message_bytes: int,
+        actions: Mapping[str, Page] | None = None,
         hooks: Hooks | None = None,
         origins: Collection[str] = (),
         hosts: HostCheck | None = None,
         on_drain: Callable[[], None] = lambda: None,
     ) -> None:
         """`metrics` returns the function that answers a scrape in a thread. Pages of `origins` may use the API. `drain` calls
-        `on_drain`, which must end pages that are streams.
+        `on_drain`, which must end pages that are streams. `actions` are pages that handle POST.
 
         Raises:
             TypeError: a message type cannot be converted to JSON.
         """
         self._routes = routes(methods)
         self._pages = {**pages, "/metrics": self._scrape}
+        self._actions = actions or {}
         self._metrics = metrics
         self._origins = origins
         self._hosts = hosts
@@ -155,14 +157,15 @@ class Gateway:
             return await GatewayCall(route, request, self._dependencies).run()
         if route is not None and is_websocket_request(request, route):
             return await WebSocketCall(route, request, self._dependencies).run()
-        page = self._pages.get(path)
-        if page is not None and request.method == HTTPMethod.GET:
+        page = self._pages.get(path) or self._actions.get(path)
+        page_method = HTTPMethod.POST if path in self._actions else HTTPMethod.GET
+        if page is not None and request.method == page_method:
             paged = await page(request)
             if not isinstance(paged, Response):
                 return paged
             response = paged
         elif page is not None:
-            response = not_allowed(HTTPMethod.GET)
+            response = not_allowed(page_method)
         elif route is not None:
             response = not_allowed()
         else:

@@ -45,6 +45,11 @@ class Authorizer:
             return AuthInfo(call.identity, self._auth.revision)
         return None
 
+    def forget_token(self, call: Call) -> bool:
+        """Makes the caller's token invalid on this node. Returns False if it can only expire."""
+        token = _token(call)
+        return token is None or self._tokens.forget(token)
+
     def current(self, call: Call) -> AuthInfo | None:
         """As `auth_info`, but verifies the token again only if users or roles have changed since the call began."""
         auth_info = call.auth_info

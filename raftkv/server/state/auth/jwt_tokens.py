@@ -63,6 +63,10 @@ class JwtTokenProvider:
         claims = {_USER: auth_info.user, _REVISION: auth_info.revision, _END: self._now() + options.ttl_s}
         return jwt.encode(claims, options.sign_key, algorithm=options.method)
 
+    def forget(self, token: str) -> bool:  # noqa: ARG002 - TokenProvider's signature
+        """As TokenProvider. No node stores signed tokens."""
+        return False
+
     def auth_info(self, token: str, *, revision: int, applied: int) -> AuthInfo:  # noqa: ARG002 - TokenProvider's signature
         """As TokenProvider. The auth revision is the token's own, so any change of users or roles invalidates it."""
         options = self._options

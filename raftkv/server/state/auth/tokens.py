@@ -39,6 +39,10 @@ class TokenProvider(Protocol):
         """
         ...
 
+    def forget(self, token: str) -> bool:
+        """Makes a token invalid on this node. Returns False if this kind of token can only expire."""
+        ...
+
 
 class SimpleTokenProvider:
     """The tokens that this node knows, by digest, least recently used first."""
@@ -87,6 +91,11 @@ class SimpleTokenProvider:
         found.used_at = now
         self._known.move_to_end(digest)
         return AuthInfo(found.user, revision)
+
+    def forget(self, token: str) -> bool:
+        """As TokenProvider."""
+        self._known.pop(token_digest(token.partition(".")[0]), None)
+        return True
 
     def _forget_expired(self) -> None:
         end = self._now() - self._ttl_s
