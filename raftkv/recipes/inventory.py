@@ -103,7 +103,7 @@ class KeyCounts:
 
     def __init__(self) -> None:
         self.by_prefix: defaultdict[bytes, Counter[str]] = defaultdict(Counter)
-        self._oldest: dict[bytes, bytes] = {}
+        self.oldest: dict[bytes, bytes] = {}
 
     def add(self, key: bytes, lease: int = 0, *, name: bytes | None = None) -> None:
         """`name`: the name that a user has given. So `db/write` is a lock, and not the writers of `db`."""
@@ -111,8 +111,8 @@ class KeyCounts:
             self.by_prefix[part[0]][part[1].decode()] += 1
             if part[1] == b"items":
                 item = name_of(key)
-                if item[_AFTER_PRIORITY] <= self._oldest.get(part[0], item)[_AFTER_PRIORITY]:
-                    self._oldest[part[0]] = item
+                if item[_AFTER_PRIORITY] <= self.oldest.get(part[0], item)[_AFTER_PRIORITY]:
+                    self.oldest[part[0]] = item
         elif key.endswith(_LIMIT_SUFFIX):
             self.by_prefix[key.removesuffix(_LIMIT_SUFFIX) + b"/"][SEMAPHORE] += 1
         elif lease and (belongs := key_names.queue_of(key, lease)):
@@ -125,7 +125,7 @@ class KeyCounts:
     def recipes(self) -> Iterator[Recipe]:
         """Yields all recipes, by name."""
         for prefix in sorted(self.by_prefix):
-            yield from recipes_at(prefix, self.by_prefix[prefix], self._oldest.get(prefix))
+            yield from recipes_at(prefix, self.by_prefix[prefix], self.oldest.get(prefix))
 
 
 def recipes_at(prefix: bytes, counts: Counter[str], oldest: bytes | None = None) -> Iterator[Recipe]:

@@ -57,13 +57,17 @@ if BROWSER:
                 troubles.append(message.text)
 
         def open_page(endpoint: str, view: str = "cluster", *, scheme: Any = "light", width: int = 1360) -> Page:
-            context = browser.new_context(color_scheme=scheme, viewport={"width": width, "height": 860})
+            url = endpoint if "://" in endpoint else f"http://{endpoint}"
+            own_ca = url.startswith("https:")
+            context = browser.new_context(
+                color_scheme=scheme, viewport={"width": width, "height": 860}, ignore_https_errors=own_ca
+            )
             contexts.append(context)
             page = context.new_page()
             page.set_default_timeout(10_000)
             page.on("console", heard)
             page.on("pageerror", lambda error: troubles.append(str(error)))
-            page.goto(f"http://{endpoint}/ui/#/{view}")
+            page.goto(f"{url}/ui/#/{view}")
             return page
 
         yield open_page

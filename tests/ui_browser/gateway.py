@@ -4,6 +4,7 @@ import base64
 import json
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
+from itertools import batched
 from typing import Any
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
@@ -32,6 +33,10 @@ class Gateway:
         with urlopen(Request(f"http://{self.endpoint}/ui/api/{question}", headers=self._headers), timeout=20) as answer:
             return json.loads(answer.read())
 
+    def signed_in(self, name: str, password: str) -> Gateway:
+        """Returns a client with the token of a user."""
+        return Gateway(self.endpoint, self.post("/v3/auth/authenticate", {"name": name, "password": password})["token"])
+
     def post_all(self, path: str, bodies: Iterable[Any]) -> list[Any]:
         """Many at once."""
         with ThreadPoolExecutor(16) as pool:
@@ -39,6 +44,11 @@ class Gateway:
 
     def put(self, key: str | bytes, value: str | bytes, **more: Any) -> Any:
         return self.post("/v3/kv/put", {"key": b64(key), "value": b64(value), **more})
+
+    def put_all(self, keys: Iterable[str]) -> None:
+        """Creates keys with empty values."""
+        puts = ({"request_put": {"key": b64(key)}} for key in keys)
+        self.post_all("/v3/kv/txn", [{"success": batch} for batch in batched(puts, 125, strict=False)])
 
     def get(self, key: str | bytes) -> bytes | None:
         kvs = self.post("/v3/kv/range", {"key": b64(key)}).get("kvs")

@@ -19,6 +19,18 @@ def furnish(gateway: Gateway) -> None:
     ask(gateway.endpoint, member, raftkv_job="mnist")
 
 
+def enable_auth(gateway: Gateway, *prefixes: str) -> None:
+    """Creates root, with the password `secret`, and alice, with `wonder`, who may read the prefixes."""
+    gateway.post("/v3/auth/role/add", {"name": "trainers"})
+    for prefix in prefixes:
+        permission = {"permType": "READ", "key": b64(prefix), "range_end": b64(prefix[:-1] + "0")}
+        gateway.post("/v3/auth/role/grant", {"name": "trainers", "perm": permission})
+    for name, password, role in (("root", "secret", "root"), ("alice", "wonder", "trainers")):
+        gateway.post("/v3/auth/user/add", {"name": name, "password": password})
+        gateway.post("/v3/auth/user/grant", {"user": name, "role": role})
+    assert "error" not in gateway.post("/v3/auth/enable", {})
+
+
 def _keys(gateway: Gateway) -> None:
     for number in range(6):
         gateway.put("greeting", f"hello {number}")

@@ -49,11 +49,11 @@ def test_deaths_and_pauses_are_seen_and_recovered_from(open_page: OpenPage, clus
     expect(role(page, other)).not_to_have_text("silent", timeout=PATIENCE_MS)
 
     asked.kill()
-    expect(page.get_by_role("alert")).to_contain_text(f"{asked.name} does not respond.", timeout=PATIENCE_MS)
-    expect(page.get_by_role("alert").get_by_role("link")).to_have_count(2)  # the pages of the others
+    expect(page.get_by_role("alert").first).to_contain_text(f"{asked.name} does not respond.", timeout=PATIENCE_MS)
+    expect(page.get_by_role("alert").first.get_by_role("link")).to_have_count(2)  # the pages of the others
     page.screenshot(path=PICTURES / "node-lost.png", full_page=True)
     asked.start()
-    expect(page.get_by_role("alert")).to_be_empty(timeout=PATIENCE_MS)
+    expect(page.get_by_role("alert").first).to_be_empty(timeout=PATIENCE_MS)
     expect(role(page, asked)).not_to_have_text("silent", timeout=PATIENCE_MS)
     page.get_by_role("link", name="Events").click()
     expect(page.get_by_role("table", name="Events, the newest first")).to_contain_text("leads in term")

@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from playwright.sync_api import Page, expect
 
 from tests.harness.raftkv import RaftkvCluster
@@ -55,9 +56,10 @@ def test_a_conflict_is_told_and_nothing_is_lost(open_page: OpenPage, furnished: 
     expect(conflict.get_by_label("The value now")).to_have_text("theirs")
     assert gateway.get("edited/two") == b"theirs"
     page.screenshot(path=PICTURES / "conflict.png", full_page=True)
+    page.locator("#value").fill("mine and theirs")
     conflict.get_by_role("button", name="Overwrite it").click()
     expect(conflict).to_have_count(0)
-    assert gateway.get("edited/two") == b"mine"
+    assert gateway.get("edited/two") == b"mine and theirs"
 
 
 def test_a_key_can_be_made_and_deleted(open_page: OpenPage, furnished: RaftkvCluster, gateway: Gateway) -> None:
@@ -85,6 +87,8 @@ def test_a_key_that_came_in_between_is_not_overwritten(open_page: OpenPage, furn
     page.get_by_label("Key", exact=True).fill("greeting")
     page.get_by_role("button", name="Create").click()
     expect(page.locator(".conflict")).to_contain_text("exists already")
+    page.get_by_label("Key", exact=True).fill("greeting-2")
+    expect(page.get_by_role("button", name="Overwrite it")).to_have_count(0)
     assert gateway.get("greeting") == b"hello 5"
 
 
@@ -127,6 +131,9 @@ def test_changes_are_watched_live(open_page: OpenPage, furnished: RaftkvCluster,
     expect(page.get_by_role("region", name="Tree of keys").get_by_role("link", name="a")).to_be_visible()
     gateway.post("/v3/kv/deleterange", {"key": b64("watched/a")})
     expect(changes.first).to_contain_text("deleted")
+    gateway.put_all(f"watched/many/{number}" for number in range(289))
+    gateway.post("/v3/kv/deleterange", {"key": b64("watched/"), "range_end": b64("watched0")})
+    expect(page.get_by_text("580 changes")).to_be_visible()
 
 
 def test_nothing_that_a_stranger_writes_becomes_markup(open_page: OpenPage, furnished: RaftkvCluster) -> None:
@@ -142,3 +149,37 @@ def test_nothing_that_a_stranger_writes_becomes_markup(open_page: OpenPage, furn
         "() => { try { document.body.innerHTML = '<b>x</b>'; return 'set'; } catch (error) { return error.name; } }"
     )
     assert refused == "TypeError"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "\u0645\u06cc\u200c\u062e\u0648\u0627\u0647\u0645 \U0001f469\u200d\U0001f4bb",
+        "one\r\ntwo\r\n",
+        "mixed\nline\r\nends",
+    ],
+    ids=["joiners", "crlf", "mixed"],
+)
+def test_text_is_edited_as_text(open_page: OpenPage, furnished: RaftkvCluster, gateway: Gateway, text: str) -> None:
+    gateway.put("edited/text", text)
+    page = open_page(furnished.endpoints[0], f"keys?key={for_url('edited/text')}")
+    value = page.locator("#value")
+    expect(value).to_have_value(text.replace("\r", ""))
+    value.press("Control+End")
+    value.press_sequentially("\n!")
+    page.get_by_role("button", name="Save").click()
+    expect(page.locator("[role=status].unseen")).to_contain_text("Saved")
+    assert gateway.get("edited/text") == (text + ("\r\n!" if "\r" in text else "\n!")).encode()
+
+
+def test_a_preview_ends_between_characters(open_page: OpenPage, furnished: RaftkvCluster, gateway: Gateway) -> None:
+    lease, emoji = gateway.lease(), "\U0001f469\u200d\U0001f4bb"
+    gateway.put(f"edited/previewed/{lease:x}", "x" + emoji * 2000, lease=lease)
+    whole = re.compile(f"^x({emoji})+…$")
+    page = open_page(furnished.endpoints[0], "locks?find=previewed")
+    expect(page.locator("tbody td").nth(1)).to_have_text(whole)
+    page.get_by_role("link", name=f"{lease:x}").click()
+    page.get_by_role("link", name="previewed/").click()
+    page.get_by_role("tab", name="History").click()
+    expect(page.locator("summary")).to_have_text(whole)
+    gateway.post("/v3/lease/revoke", {"ID": lease})

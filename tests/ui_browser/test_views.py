@@ -12,6 +12,7 @@ from tests.harness.raftkv import RaftkvCluster
 from tests.harness.recipes_in_use import recipes_in_use
 from tests.ui_browser.conftest import PICTURES, OpenPage
 from tests.ui_browser.gateway import Gateway, for_url
+from tests.ui_browser.seeds import SETTINGS, join
 
 VIEWS = {
     "cluster": "fsync p99",
@@ -26,6 +27,8 @@ VIEWS = {
     "machines": "gpu-3 failed: CUDA error",
     "quorums": "mnist",
     "quorum?name=mnist": "http://left:1",
+    "space": "runs/",
+    "clients": "127.0.0.1:",
     "events": "leads in term",
 }
 LOOKS = {"light": ("light", 1360), "dark": ("dark", 1360), "narrow": ("light", 400)}
@@ -99,6 +102,8 @@ def test_a_party_shows_members_and_a_queue_its_items(open_page: OpenPage, furnis
         expect(items.locator(".tag")).to_have_text(["retry later", "claimed", "ready"])
         expect(items.get_by_role("row").filter(has_text="in work")).to_contain_text(f"pid {os.getpid()}")
         expect(page.get_by_role("table", name="Dead letters")).to_contain_text("<b>poison</b>")
+        expect(page.get_by_role("table", name="Dead letters")).to_contain_text(re.compile(rf"s ago.*pid {os.getpid()}"))
+        expect(page.locator(".figure").last).to_have_text(re.compile(r"Oldest item\d"))
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
         page.screenshot(path=PICTURES / f"queue-{look}.png", full_page=True)
         client.queue(f"{look}/mail").requeue()
@@ -109,7 +114,7 @@ def test_a_job_shows_rounds_ranks_barriers_and_checkpoints(open_page: OpenPage, 
     page = open_page(furnished.endpoints[0], "job?name=mnist")
     expect(page.locator(".timeline rect.work")).to_have_count(1)
     assert row(page, "Rounds of the job, the newest first", "1")[7] == "gpu-3 failed: CUDA error"
-    assert row(page, "Ranks of the job and the nodes that have them", "7")[1:3] == ["gpu-7", "running"]
+    assert row(page, "Nodes of the job by node rank", "7")[1:3] == ["gpu-7", "running"]
     assert row(page, "Barriers of the world", "weights-are-there")[1:] == ["open", "5 of 8", "5 (gpu-5), 6 (gpu-6), 7 (gpu-7)"]
     assert row(page, "Checkpoints of the job, the newest first", "2,000")[1:] == ["being written", "5 of 8", "2", "5, 6, 7"]
     assert row(page, "Checkpoints of the job, the newest first", "1,000")[1::3] == ["complete", "s3://runs/1000"]
@@ -159,3 +164,11 @@ def test_times_of_a_lease_stay_on_one_line(furnished: RaftkvCluster, open_page: 
         lines = "cell => { const text = new Range(); text.selectNode(cell.lastChild); return text.getClientRects().length }"
         assert [cells.nth(column).evaluate(lines) for column in (0, 1)] == [1, 1]
         page.screenshot(path=PICTURES / "leases-with-long-keys.png")
+
+
+def test_a_job_shows_nodes_and_ranks_apart(open_page: OpenPage, furnished: RaftkvCluster, gateway: Gateway) -> None:
+    join(gateway, "single", "host", {**SETTINGS, "min_nodes": 1, "max_nodes": 1}, local_world_size=2)
+    page = open_page(furnished.endpoints[0], "job?name=single")
+    expect(page.get_by_text("1 node running")).to_be_visible()
+    figures = page.locator(".figure").all_text_contents()
+    assert {"Nodes1 of 1", "Ranks2", "Stepnot reported", "Last checkpointnot reported"} <= set(figures)

@@ -85,6 +85,7 @@ class ClientServer:
         gateway = Gateway(
             methods if config.enable_grpc_gateway else (),
             {**health, **dashboard.pages()},
+            actions=dashboard.actions(),
             metrics=self._metrics_for_client,
             max_message_bytes=options.max_message_bytes,
             hooks=hooks,

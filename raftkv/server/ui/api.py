@@ -1,13 +1,15 @@
 """Queries of the dashboard: parameters, authorization and responses."""
 
+import asyncio
 import base64
 import binascii
 import json
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
 from aiohttp.web import BaseRequest, Response
+from google.protobuf.message import Message
 
 from raftkv.errors import InvalidArgumentError, NoStateError, NotAllowedError, RequestError, UserEmptyError
 from raftkv.pb.rpc import RangeRequest
@@ -17,7 +19,7 @@ from raftkv.server.gateway.status import HTTP_STATUS, error_body
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.audit.log import AuditLog
 from raftkv.server.rpc.authorizer import Authorizer
-from raftkv.server.rpc.method import Call
+from raftkv.server.rpc.method import Call, RpcMethod
 from raftkv.server.state.auth.tokens import TokenNotAppliedError
 from raftkv.server.state.jobs.keys import job_prefix
 from raftkv.server.ui.assets import SAFE_HEADERS
@@ -74,6 +76,32 @@ QueryHandler = Callable[[Call, QueryParameters], Awaitable[Json]]
 def encoded(data: bytes) -> str:
     """Returns bytes as base64url, for responses."""
     return base64.b64encode(data).decode()
+
+
+class Methods:
+    """The gRPC methods for clients, which check the permissions and quotas of a query's user themselves."""
+
+    def __init__(self, replica: Replica, methods: Iterable[RpcMethod]) -> None:
+        self._replica = replica
+        self._handlers: Mapping[str, Any] = {method.path: method.handler for method in methods}
+
+    async def call(self, path: str, query: Call, request: Message) -> Any:
+        """Calls a unary method. Raises RequestError."""
+        return await self._handlers[path](request, Call(path, query.metadata, query.deadline, query.peer))
+
+    async def call_within(self, timeout_s: float, path: str, query: Call, request: Message) -> Any:
+        """As `call`, for live queries, which must not wait for a quorum: returns None if the cluster cannot respond in time.
+
+        Raises:
+            NotAllowedError: the user may not call the method.
+        """
+        try:
+            async with asyncio.timeout(timeout_s + 2 * self._replica.flow_control.quorum_latency_s):
+                return await self.call(path, query, request) if self._replica.leader else None
+        except NotAllowedError:
+            raise
+        except RequestError, TimeoutError:
+            return None
 
 
 class QueryAuthorizer:

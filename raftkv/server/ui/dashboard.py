@@ -8,6 +8,7 @@ from aiohttp.web import BaseRequest, Response
 from raftkv.clock import Clock
 from raftkv.errors import RequestError
 from raftkv.pb.auth import Permission, Role
+from raftkv.recipes.requests import ALL_KEYS
 from raftkv.server.gateway.call import new_call
 from raftkv.server.gateway.gateway import Page
 from raftkv.server.metrics.sources import Sources
@@ -17,6 +18,7 @@ from raftkv.server.ui.activity import Activity
 from raftkv.server.ui.api import (
     MAX_PAGE,
     Json,
+    Methods,
     QueryAuthorizer,
     QueryHandler,
     QueryParameters,
@@ -28,6 +30,7 @@ from raftkv.server.ui.api import (
 from raftkv.server.ui.assets import ROOT, asset_pages
 from raftkv.server.ui.cluster import ClusterView
 from raftkv.server.ui.event_log import EventLog
+from raftkv.server.ui.freshness import Freshness
 from raftkv.server.ui.jobs import JobsView
 from raftkv.server.ui.keys import KeysView
 from raftkv.server.ui.leases import LeasesView
@@ -35,6 +38,7 @@ from raftkv.server.ui.live import EventStreams
 from raftkv.server.ui.locks import LocksView
 from raftkv.server.ui.quorums import QuorumsView
 from raftkv.server.ui.round_history import RoundHistory
+from raftkv.server.ui.usage import UsageView
 
 API = f"{ROOT}/api"
 
@@ -55,6 +59,8 @@ class Dashboard:
         self._sources = sources
         self._unix_time = unix_time
         self._authorizer = authorizer = QueryAuthorizer(replica, rpc_authorizer)
+        self._forget_token = rpc_authorizer.forget_token
+        self._freshness = Freshness(replica, clock.now)
         self._activity = Activity(sources)
         self._cluster = ClusterView(sources, clock, self._activity.samples)
         self._event_log = EventLog(sources, authorizer, unix_time)
@@ -62,11 +68,14 @@ class Dashboard:
         keys, leases = KeysView(replica, authorizer), LeasesView(replica, authorizer)
         locks = LocksView(replica, authorizer, leases, clock.now)
         quorums = QuorumsView(replica, authorizer)
-        self._jobs = jobs = JobsView(replica, authorizer, self._rounds, quorums, {method.path: method for method in methods})
+        for_clients = Methods(replica, methods)
+        usage = UsageView(for_clients)
+        self._jobs = jobs = JobsView(replica, authorizer, self._rounds, quorums, for_clients)
         self._queries: Mapping[str, QueryHandler] = {
             "session": self._session,
             "cluster": self._front_page,
             "keys": keys.children,
+            "find": keys.find,
             "history": keys.history,
             "leases": leases.page,
             "lease": leases.details,
@@ -77,14 +86,20 @@ class Dashboard:
             "machines": jobs.machines,
             "quorums": quorums.page,
             "quorum": quorums.details,
+            "clients": usage.clients,
+            "space": usage.space,
             "events": self._event_log.page,
         }
-        self._event_streams = EventStreams(authorizer, self._queries, self._node_status, sources.audit)
+        self._event_streams = EventStreams(authorizer, self._queries, self._confirmed_status, sources.audit)
 
     def pages(self) -> Mapping[str, Page]:
         """Returns all paths below /ui."""
         queries = {f"{API}/{name}": self._page(query) for name, query in self._queries.items()}
         return {**asset_pages(), **queries, f"{API}/live": self._event_streams.page}
+
+    def actions(self) -> Mapping[str, Page]:
+        """Returns the paths that take POST."""
+        return {f"{API}/sign-out": self._page(self._sign_out)}
 
     def start(self) -> None:
         """Starts to record events and to respond to other members."""
@@ -102,6 +117,7 @@ class Dashboard:
         self._sources.queues.stop()
         self._event_log.stop()
         self._event_streams.stop()
+        self._freshness.stop()
 
     def _page(self, query: QueryHandler) -> Page:
         async def respond(request: BaseRequest) -> Response:
@@ -130,9 +146,16 @@ class Dashboard:
             "auth": auth.enabled,
             "user": user,
             "roles": roles,
+            "reads_all": self._authorizer.may_read(call, ALL_KEYS, ALL_KEYS),
             "readable": _readable(auth.roles[role] for role in roles if role in auth.roles),
             **self._node_status(),
         }
+
+    async def _sign_out(self, call: Call, parameters: QueryParameters) -> Json:  # noqa: ARG002 (the signature of queries)
+        return {"ended": self._forget_token(call)}
+
+    async def _confirmed_status(self) -> Json:
+        return {"stale_s": await self._freshness.stale_s(), **self._node_status()}
 
     def _node_status(self) -> Json:
         replica = self._sources.replica
@@ -153,12 +176,13 @@ class Dashboard:
             "behind": max(0, replica.commit_index - replica.machine.applied_index),
             "alarms": len(replica.machine.alarms),
             "has_quorums": bool(replica.machine.lighthouses.jobs),
-            "peers": [url for member in others for url in member.clientURLs],
-            "lost": [member.name or f"{member.ID:x}" for member in others if member.ID not in connected],
+            "peers": [url for member in others if member.ID in connected for url in member.clientURLs],
+            "lost": sorted(member.name or f"{member.ID:x}" for member in others if member.ID not in connected),
         }
 
 
 def _readable(roles: Iterable[Role]) -> list[Json]:
     """Returns the ranges that the roles may read, as starting points for users without access to all keys."""
-    grants = [grant for role in roles for grant in role.keyPermission if grant.permType != Permission.WRITE]
-    return [{"key": encoded(grant.key), "range_end": encoded(grant.range_end)} for grant in grants[:MAX_PAGE]]
+    grants = (grant for role in roles for grant in role.keyPermission if grant.permType != Permission.WRITE)
+    ranges = sorted({(grant.key, grant.range_end) for grant in grants})
+    return [{"key": encoded(key), "range_end": encoded(range_end)} for key, range_end in ranges[:MAX_PAGE]]

@@ -5,19 +5,18 @@ steps of the workers; they are requested with the gRPC method for clients and th
 """
 
 import json
-from collections.abc import Awaitable, Iterable, Mapping
+from collections.abc import Iterable
 from functools import partial
 from itertools import islice
-from typing import Any, Final, cast
+from typing import Final
 
 from raftkv.clock import unix_time
-from raftkv.errors import RequestError
 from raftkv.job_account import STATE_NAMES, account, cause_of_state, line_of
-from raftkv.pb.rendezvous import BarrierResponse, End, Goodput, JobSettings, Outcome, Phase, RankOrder
+from raftkv.pb.rendezvous import BarrierResponse, End, Goodput, JobSettings, Outcome, Phase, RankOrder, StepsRequest
 from raftkv.round_end.record import row_of
-from raftkv.server.gateway.routes import GatewayRoute
+from raftkv.server.gateway.json_encoder import to_json
 from raftkv.server.replica.replica import Replica
-from raftkv.server.rpc.method import Call, RpcMethod
+from raftkv.server.rpc.method import Call
 from raftkv.server.state.jobs import Job
 from raftkv.server.state.jobs.barriers import WorldBarrier
 from raftkv.server.state.jobs.machines import failed_machines
@@ -34,9 +33,10 @@ from raftkv.server.state.jobs.status import (
 )
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 from raftkv.server.stragglers.goodput import totals
-from raftkv.server.ui.api import Json, QueryAuthorizer, QueryParameters
+from raftkv.server.ui.api import Json, Methods, QueryAuthorizer, QueryParameters
+from raftkv.server.ui.leases import RESPONSE_TIMEOUT_S
 from raftkv.server.ui.quorums import QuorumsView
-from raftkv.server.ui.round_history import RoundHistory
+from raftkv.server.ui.round_history import RoundHistory, reported_step
 
 MAX_BARRIERS: Final = 50
 MAX_CHECKPOINTS: Final = 50
@@ -59,14 +59,14 @@ class JobsView:
         authorizer: QueryAuthorizer,
         rounds: RoundHistory,
         quorums: QuorumsView,
-        methods: Mapping[str, RpcMethod],
+        methods: Methods,
     ) -> None:
         self._replica = replica
         self._jobs = replica.machine.rendezvous.jobs
         self._authorizer = authorizer
         self._rounds = rounds
         self._quorums = quorums
-        self._steps = GatewayRoute(methods[STEPS]) if STEPS in methods else None
+        self._methods = methods
 
     async def page(self, call: Call, parameters: QueryParameters) -> Json:
         """Returns `limit` jobs from `offset` on: open ones first, then by name; with `find`, only names that contain it."""
@@ -136,6 +136,7 @@ class JobsView:
                 "has_steps": job.progress.has_steps,
                 "goodput": goodput(job, round(1000 * unix_time())),
                 "states": states(job),
+                "workers": workers(job, job.rounds.world.nodes if job.rounds.world is not None else ()),
                 "awaited_ranks": awaited_ranks(job),
                 "offset": offset,
                 "ranks": ranks(job, offset, limit),
@@ -160,18 +161,11 @@ class JobsView:
         return next((shard.location for shard in self._replica.machine.rendezvous.shards(job, step, 0)), "")
 
     async def _step_state(self, call: Call, name: str) -> Json | None:
-        """Returns the progress of the workers, or None if it is unknown."""
-        if self._steps is None:
+        """Returns the progress of the workers, or None if no leader responds in time."""
+        response = await self._methods.call_within(RESPONSE_TIMEOUT_S, STEPS, call, StepsRequest(job=name, limit=MAX_WORKERS))
+        if response is None:
             return None
-        make: Any = self._steps.method.request
-        request = make(job=name, limit=MAX_WORKERS)
-        inner = Call(STEPS, call.metadata, call.deadline, call.peer)
-        try:
-            response = await cast("Awaitable[Any]", self._steps.method.handler(request, inner))
-        except RequestError:
-            return None
-        found = json.loads(self._steps.write(response)).get("jobs", [])
-        return found[0] if found else None
+        return json.loads(to_json(response.jobs[0])) if response.jobs else {}
 
 
 def summary(job: Job) -> Json:
@@ -196,7 +190,7 @@ def summary(job: Job) -> Json:
         "awaited": len(job.nodes.awaited),
         "done": len(job.rounds.succeeded),
         "restarts": job.progress.restarts,
-        "step": job.progress.step,
+        "step": reported_step(job),
         "open_barriers": sum(barrier.outcome is None for barrier in job.barriers.by_name.values()),
         "last_checkpoint": job.checkpoints.steps()[-1] if job.checkpoints.complete else None,
         "paused": job.rounds.paused,
@@ -256,6 +250,12 @@ def _state(job: Job, node: str) -> str:
     return GONE
 
 
+def workers(job: Job, nodes: Iterable[str]) -> int | None:
+    """Returns the number of workers on these nodes, or None unless all of them take part and have reported theirs."""
+    counts = [member.workers if (member := job.nodes.members.get(node)) is not None else 0 for node in nodes]
+    return sum(counts) if counts and all(counts) else None
+
+
 def ranks(job: Job, offset: int, limit: int) -> list[Json]:
     """Returns the nodes of the ranks of the last world."""
     world = job.rounds.world
@@ -270,6 +270,7 @@ def _rank(job: Job, world: World, rank: int) -> Json:
         "rank": rank,
         "node": node,
         "address": world.addresses[rank],
+        "workers": workers(job, [node]),
         "segments": list(world.last.segments[rank]),
         "state": _state(job, node),
         "failures": job.exclusions.failures.get(job.nodes.members[node].lasting_name if node in job.nodes.members else node, 0),

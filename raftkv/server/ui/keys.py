@@ -7,6 +7,7 @@ million. Keys are bytes; one without a slash after the prefix is a leaf.
 """
 
 from collections.abc import Iterator
+from itertools import islice
 from typing import Final
 
 from raftkv.pb.kv import KeyValue
@@ -15,6 +16,7 @@ from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.method import Call
 from raftkv.server.state.mvcc.layout import decode_revision, encode_revision, version_prefix
 from raftkv.server.state.mvcc.read_view import ReadView
+from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 from raftkv.server.storage.engine import Table
 from raftkv.server.ui.api import Json, QueryAuthorizer, QueryParameters, encoded
 
@@ -35,12 +37,20 @@ class KeysView:
         self._authorizer = authorizer
 
     async def children(self, call: Call, parameters: QueryParameters) -> Json:
-        """Returns `limit` folders and keys directly below `prefix`, from the one after `after` on."""
-        prefix, after = parameters.data("prefix"), parameters.data("after")
+        """Returns `limit` folders and keys directly below `prefix`, from the one after `after` on. Also returns the one
+        that leads to the key `reveal`, which may be many pages away.
+        """
+        prefix, after, reveal = parameters.data("prefix"), parameters.data("after"), parameters.data("reveal")
         limit = parameters.limit()
         self._authorizer.check_range(call, prefix, prefix_end(prefix))
-        response: Json = await self._replica.read_local(lambda: self._children(prefix, after, limit))
+        response: Json = await self._replica.read_local(lambda: self._children(prefix, after, limit, reveal))
         return response
+
+    async def find(self, call: Call, parameters: QueryParameters) -> Json:
+        """Returns the first `limit` readable keys whose names contain `part`, or only the key with exactly this name."""
+        part, limit = parameters.data("part"), parameters.limit(50)
+        found: list[bytes] = await self._replica.read_local(lambda: self._find(call, part, limit + 1))
+        return {"keys": [encoded(key) for key in found[:limit]], "more": len(found) > limit}
 
     async def history(self, call: Call, parameters: QueryParameters) -> Json:
         """Returns the stored versions of `key`, the newest first, optionally only those `before` a revision."""
@@ -50,7 +60,18 @@ class KeysView:
         response: Json = await self._replica.read_local(lambda: self._history(key, before, limit))
         return response
 
-    def _children(self, prefix: bytes, after: bytes, limit: int) -> Json:
+    def _find(self, call: Call, part: bytes, limit: int) -> SlicedWork[list[bytes]]:
+        if self._replica.store.read_view().count(part, part + b"\0") and self._authorizer.may_read(call, part):
+            return [part]
+        found: list[bytes] = []
+        for keys in key_slices(self._replica):
+            found += (key for key in keys if part in key and self._authorizer.may_read(call, key))
+            if len(found) >= limit:
+                break
+            yield
+        return found
+
+    def _children(self, prefix: bytes, after: bytes, limit: int, reveal: bytes) -> Json:
         read_view = self._replica.store.read_view()
         end = prefix_end(prefix)
         bound = None if end == b"\0" else end
@@ -67,6 +88,7 @@ class KeysView:
             "count": read_view.count(prefix, bound),
             "more": more,
             "rows": rows,
+            "revealed": _child_towards(read_view, prefix, reveal),
         }
 
     def _history(self, key: bytes, before: int, limit: int) -> Json:
@@ -81,6 +103,21 @@ class KeysView:
             versions.append(_version(revision, value))
             read += len(value)
         return {"revision": read_view.revision, "compacted": compacted, "versions": versions, "more": more}
+
+
+def key_slices(replica: Replica) -> Iterator[list[bytes]]:
+    """Yields the names of all keys in slices, between which the store may change."""
+    position = b""
+    while keys := list(islice(replica.store.read_view().index.keys(position, None), SLICE_ROWS)):
+        yield keys
+        position = keys[-1] + b"\0"
+
+
+def _child_towards(read_view: ReadView, prefix: bytes, key: bytes) -> Json | None:
+    if not key.startswith(prefix) or not read_view.count(key, key + b"\0"):
+        return None
+    slash = key.find(SEPARATOR, len(prefix))
+    return _leaf(read_view, key) if slash < 0 else _folder(read_view, key[: slash + 1])
 
 
 def children(read_view: ReadView, prefix: bytes, after: bytes, end: bytes | None) -> Iterator[tuple[bytes, bool]]:

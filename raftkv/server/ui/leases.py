@@ -59,7 +59,7 @@ class LeasesView:
 
     async def times_left(self, lease_ids: Iterable[int]) -> dict[int, int]:
         """Returns the remaining TTLs in seconds, as far as the leader responds in time. Each lease is a request."""
-        ids = list(dict.fromkeys(lease_ids))
+        ids = list(dict.fromkeys(lease_ids)) if self._replica.leader else []
         replies = [
             self._replica.call_leader(PeerMethod.LEASE_TIME_TO_LIVE, pack_question(lease_id, keys=False)) for lease_id in ids
         ]

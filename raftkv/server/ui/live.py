@@ -1,6 +1,7 @@
 """Repeated queries as server-sent events (WHATWG HTML, 9.2).
 
-    event: node_status   sent once a second: this node, its leader, its revision. Without it, the node or the network has failed
+    event: node_status   sent once a second: this node, its leader, its revision, and whether its state is stale. Without it,
+                         the node or the network has failed, so no query may wait for a quorum
     event: <topic>       the response, if it has changed
     event: error         the query failed: {"code", "message"}; the stream ends
 
@@ -9,7 +10,7 @@ are checked again each second. All streams use one timer. A client that does not
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from aiohttp.web import BaseRequest, StreamResponse
@@ -39,9 +40,12 @@ class EventStreams:
     """The streams of a node."""
 
     def __init__(
-        self, authorizer: QueryAuthorizer, queries: Mapping[str, QueryHandler], node_status: Callable[[], Json], audit: AuditLog
+        self,
+        authorizer: QueryAuthorizer,
+        queries: Mapping[str, QueryHandler],
+        node_status: Callable[[], Awaitable[Json]],
+        audit: AuditLog,
     ) -> None:
-        """`node_status` is called once for all streams."""
         self._authorizer = authorizer
         self._audit = audit
         self._queries = queries
@@ -81,6 +85,7 @@ class EventStreams:
         topic, parameters = request.query["topic"], QueryParameters(request.query)
         sent = b""
         while not self._stopped:
+            status = await self._node_status()  # first, so that the response is as current as the status says
             try:
                 self._authorizer.recheck(call)
                 payload = to_json(await query(call, parameters))
@@ -91,7 +96,7 @@ class EventStreams:
                 break
             update = event(topic, payload) if payload != sent else b""
             sent = payload
-            await self._send(request, response, event("node_status", to_json(self._node_status())) + update)
+            await self._send(request, response, event("node_status", to_json(status)) + update)
             await self._next_tick()
         await within_send_timeout(request, response.write_eof())
         return response

@@ -9,9 +9,10 @@ import asyncio
 from base64 import b64decode
 from collections import Counter
 from collections.abc import Callable
-from itertools import islice
+from datetime import datetime
 from typing import Final
 
+from raftkv.clock import unix_time
 from raftkv.pb.owners import FindOwnersRequest, KeyOwners
 from raftkv.pb.rpc import RangeRequest, RangeResponse
 from raftkv.recipes.contenders import Contender
@@ -33,6 +34,7 @@ from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.method import Call
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 from raftkv.server.ui.api import Json, QueryAuthorizer, QueryParameters, encoded
+from raftkv.server.ui.keys import key_slices
 from raftkv.server.ui.leases import RESPONSE_TIMEOUT_S, LeasesView, settle
 
 SEARCH_INTERVAL_S: Final = 1.0
@@ -113,21 +115,19 @@ class LocksView:
                 yield
             leased.add(key, lease)
         found: list[Recipe] = []
-        stored = self._work_queues.by_prefix
+        stored, oldest = self._work_queues.by_prefix, self._work_queues.oldest
         for number, prefix in enumerate(sorted({*leased.by_prefix, *stored}), start=1):
             if number % SLICE_ROWS == 0:
                 yield
-            found += recipes_at(prefix, leased.by_prefix[prefix] | stored.get(prefix, Counter()))
+            found += recipes_at(prefix, leased.by_prefix[prefix] | stored.get(prefix, Counter()), oldest.get(prefix))
         return found
 
     def _search_work_queues(self) -> SlicedWork[KeyCounts]:
         """Counts the items and dead letters of all queues, and finds the stored limits of semaphores."""
         found = KeyCounts()
-        position = b""
-        while keys := list(islice(self._replica.store.read_view().index.keys(position, None), SLICE_ROWS)):
+        for keys in key_slices(self._replica):
             for key in keys:
                 found.add(key)
-            position = keys[-1] + b"\0"
             yield
         return found
 
@@ -145,7 +145,7 @@ class LocksView:
 
     async def _add_processes(self, entries: list[Json]) -> None:
         """Adds the owner to each entry, as far as the leader knows it and responds in time."""
-        if not entries:
+        if not entries or not self._replica.leader:
             return
         by_key = {b64decode(entry["key"]): entry for entry in entries}
         reply = self._replica.call_leader(PeerMethod.FIND_OWNERS, FindOwnersRequest(keys=list(by_key)).SerializeToString())
@@ -173,7 +173,7 @@ def _row(recipe: Recipe, summary: Summary) -> Json:
     if summary.slots is not None:
         row["slots"] = summary.slots.usage
     if summary.kind == QUEUE:
-        row.update(items=summary.items, claims=len(holders), dead=summary.dead)
+        row.update(items=summary.items, claims=len(holders), dead=summary.dead, oldest=_age_s(summary.oldest_put_time))
     elif holders and summary.kind in LOCK_KINDS:
         row["holder"] = _entry(holders[0]._replace(value=summary.leader or b""))
     return row
@@ -185,6 +185,7 @@ def _entry(client: Contender) -> Json:
         "token": client.token,
         "lease": f"{client.lease:x}",
         "value": encoded(client.value[:PREVIEW_BYTES]),
+        "size": len(client.value),
         "holds": client.holds,
         "process": None,
         "age": None,
@@ -192,13 +193,24 @@ def _entry(client: Contender) -> Json:
 
 
 def _item(item: QueueItem) -> Json:
+    failure = item.failure
     value = None if item.value is None else encoded(item.value[:PREVIEW_BYTES])
     return {
         "key": encoded(item.key),
-        "id": item.name,
+        "name": item.name,
+        "id": item.id,
+        "age": _age_s(item.put_time),
         "state": item.state,
         "priority": item.priority,
         "attempts": item.attempts,
         "value": value,
-        "error": None if item.failure is None else item.failure.error[:PREVIEW_BYTES],
+        "size": len(item.value or b""),
+        "error": None if failure is None else failure.error[:PREVIEW_BYTES],
+        "worker": None if failure is None else failure.worker,
+        "failed": None if failure is None else _age_s(failure.time),
     }
+
+
+def _age_s(time: datetime | None) -> int | None:
+    """Not negative, although the time is from another machine's clock."""
+    return None if time is None else max(0, int(unix_time() - time.timestamp()))

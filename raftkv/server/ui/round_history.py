@@ -3,7 +3,7 @@
     open (GATHERING) ---formed---> at work (FORMED) ---ended, with a reason---> the next one is open, or the job is closed
 
 It forwards changes of jobs to the next observer (raftkv.server.state.jobs.store.JobObserver) and records them in the same turn.
-Rounds before the start of this process have no times.
+Rounds before the start of this process have no times. The reasons are those of the job's stored history, as in `raftkv job history`.
 """
 
 import asyncio
@@ -38,8 +38,8 @@ class RoundTimes:
         self.ended_at: float | None = None
         self.world_size = 0
         self.token = 0
-        self.step = 0
-        """The highest reported step at its end."""
+        self.step: int | None = None
+        """The highest reported step at its end; None: unknown."""
         self.reason = ""
         """Why it ended."""
 
@@ -76,7 +76,12 @@ class RoundHistory:
         first = seen[0].round if seen else job.rounds.number + 1
         past = [await self._past(job, number) for number in range(max(1, job.rounds.number - 15), first)]
         rows = [times.row() for times in (*past, *seen)]
-        rows[-1]["step"] = max(rows[-1]["step"], job.progress.step)
+        reasons = {each.round: each.reason for each in self._rendezvous.history(job)}
+        if job.rounds.phase == Phase.CLOSED:
+            reasons.setdefault(job.rounds.number, job.reason)  # only rounds that have formed are stored
+        for row in rows:
+            row["reason"] = reasons.get(row["round"], row["reason"])
+        rows[-1]["step"] = reported_step(job)
         return rows
 
     async def _past(self, job: Job, number: int) -> RoundTimes:
@@ -163,7 +168,7 @@ class RoundHistory:
     def _end(self, job: Job, times: RoundTimes, now: float) -> None:
         if times.ended_at is not None:
             return
-        times.ended_at, times.step, times.reason = now, job.progress.step, job.reason
+        times.ended_at, times.step, times.reason = now, reported_step(job), job.reason
         if job.rounds.phase == Phase.CLOSED:
             severity = _SEVERITIES.get(job.rounds.outcome, BAD)
             outcome = Outcome.Name(job.rounds.outcome).lower()
@@ -188,6 +193,11 @@ class RoundHistory:
         if len(self._rounds) > MAX_JOBS:
             self._rounds.popitem(last=False)
         return rounds
+
+
+def reported_step(job: Job) -> int | None:
+    """Returns the highest step, or None if the workers report none."""
+    return job.progress.step if job.progress.has_steps else None
 
 
 def _severity(job: Job) -> str:

@@ -275,6 +275,9 @@ QUERIES = (
     "job",
     "quorums",
     "quorum",
+    "find",
+    "clients",
+    "space",
     "events",
 )
 
@@ -316,6 +319,17 @@ def test_a_user_sees_only_what_it_may_read(guarded: ServerCluster, alice: dict[s
     assert get(guarded, "/ui/api/quorum?name=other", **alice).status == 403
     subjects = {event["subject"] for event in get(guarded, "/ui/api/events?kind=job", **alice).json["events"]}
     assert subjects == {"jobs"}
+    assert get(guarded, f"/ui/api/find?part={b64('other')}", **alice).json["keys"] == []
+    assert get(guarded, f"/ui/api/find?part={b64('jobs/1')}", **alice).json["keys"] == [b64("jobs/1")]
+    assert get(guarded, f"/ui/api/keys?prefix={b64('jobs/')}&reveal={b64('other')}", **alice).json["revealed"] is None
+    assert [get(guarded, f"/ui/api/{query}", **alice).status for query in ("clients", "space")] == [403, 403]
+    assert get(guarded, f"/ui/api/space?prefix={b64('jobs/')}", **alice).json["total"]["keys"] == 2
+
+
+def test_only_a_post_signs_out(guarded: ServerCluster, alice: dict[str, str]) -> None:
+    assert get(guarded, "/ui/api/sign-out", **alice).status == 405
+    assert get(guarded, "/ui/api/sign-out", "POST", **alice).json == {"ended": True}
+    assert get(guarded, "/ui/api/session", **alice).status == 401
 
 
 @pytest.mark.slow

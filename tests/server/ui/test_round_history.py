@@ -93,6 +93,7 @@ async def test_rounds_before_the_start_of_the_node_have_no_times() -> None:
     assert (await watched.times())[0] == (1, None, None, None)
     assert (await watched.times())[2][1] == 300.0
     assert [row["world_size"] for row in await watched.rounds.of(JOB)] == [2, 2, 0]
+    assert [row["reason"] for row in await watched.rounds.of(JOB)] == ["a failed", "b failed", ""]
 
 
 async def test_removed_jobs_are_forgotten_and_jobs_of_a_snapshot_are_recorded() -> None:

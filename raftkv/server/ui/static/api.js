@@ -3,6 +3,8 @@
 // The token is stored for this tab only and sent in a header, never in a URL. There are no cookies, so other sites cannot make the browser
 // send it.
 
+import { ApiError } from "./errors.js";
+
 const TOKEN = "raftkv.token";
 
 let loginRequired = () => {};
@@ -18,18 +20,8 @@ export const token = {
   forget: () => sessionStorage.removeItem(TOKEN),
 };
 
-/** An error response. `code` is gRPC's. */
-export class ApiError extends Error {
-  constructor(code, message) {
-    super(message);
-    this.code = code;
-  }
-
-  /** Whether signing in again helps. */
-  get needsLogin() {
-    return this.code === 16 || /user name is empty|revision of auth store is old/.test(this.message);
-  }
-}
+/** With this header, a member without a leader rejects a request at once. */
+export const REQUIRE_LEADER = { "Grpc-Metadata-Hasleader": "true" };
 
 function headers(more = {}) {
   const known = token.get();
@@ -56,8 +48,8 @@ function queryString(parameters) {
 }
 
 /** Sends a query of the dashboard. */
-export async function query(name, parameters = {}) {
-  const response = await checked(await fetch(`api/${name}${queryString(parameters)}`, { headers: headers(), cache: "no-store" }));
+export async function query(name, parameters = {}, more = {}, signal = null) {
+  const response = await checked(await fetch(`api/${name}${queryString(parameters)}`, { headers: headers(more), signal, cache: "no-store" }));
   return response.json();
 }
 
@@ -73,6 +65,19 @@ export async function call(path, request, more = {}) {
   return response.json();
 }
 
+const SILENCE_MS = 5000;
+
+/** Forgets the token, here and on the member. Returns whether the member has ended the session, or null if it does not respond. */
+export async function endSession() {
+  const ending = post("/ui/api/sign-out", {}, {}, AbortSignal.timeout(SILENCE_MS));
+  token.forget();
+  try {
+    return (await (await ending).json()).ended;
+  } catch (error) {
+    return error.needsLogin ? true : null;
+  }
+}
+
 const ATTEMPTS = 3;
 
 /** As `call`, for writes: repeated if there is no response, with an id so that it is applied at most once. */
@@ -80,8 +85,9 @@ export async function write(path, request) {
   const id = Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
   for (let attempt = 1; ; attempt += 1) {
     try {
-      return await call(path, request, { "raftkv-request-id": `${id}-1` });
+      return await call(path, request, { "raftkv-request-id": `${id}-1`, ...REQUIRE_LEADER });
     } catch (error) {
+      if (error instanceof ApiError && attempt > 1) throw Object.assign(error, { rejected: false }); // an earlier attempt may have been applied
       if (error instanceof ApiError || attempt === ATTEMPTS) throw error;
       await new Promise((resume) => setTimeout(resume, 300 * attempt));
     }
@@ -121,12 +127,10 @@ export async function* stream(path, request, signal) {
   }
 }
 
-const SILENCE_MS = 5000;
-
 /**
  * Subscribes to a query (raftkv.server.ui.live) and reconnects until the returned function is called.
  *
- * on.response(response), on.nodeStatus(nodeStatus), on.error(error), on.lost(): all are optional.
+ * on.response(response), on.nodeStatus(nodeStatus), on.lost(error or null) before each new attempt, on.error(error) if it gives up.
  */
 export function subscribe(topic, parameters, on) {
   let stopped = false;
@@ -155,25 +159,17 @@ export function subscribe(topic, parameters, on) {
     const [first, second] = event.split("\n");
     const name = first.slice("event: ".length);
     const data = JSON.parse(second.slice("data: ".length));
-    if (name === "node_status") on.nodeStatus?.(data);
-    else if (name === topic) on.response?.(data);
+    if (name === "node_status") on.nodeStatus(data);
+    else if (name === topic) on.response(data);
     else if (name === "error") throw new ApiError(data.code, data.message);
   }
 
   async function run() {
     while (!stopped) {
-      try {
-        await connect();
-      } catch (error) {
-        if (stopped) return;
-        if (error instanceof ApiError) {
-          if (error.needsLogin) loginRequired(error);
-          else on.error?.(error);
-          if (error.code !== 14 && error.code !== 8) return;
-        }
-      }
+      const error = await connect().then(() => null, (failure) => failure);
       if (stopped) return;
-      on.lost?.();
+      if (error instanceof ApiError && !error.temporary) return error.needsLogin ? loginRequired(error) : on.error(error);
+      on.lost(error);
       delay = Math.min(delay ? delay * 2 : 500, 5000);
       await new Promise((resume) => setTimeout(resume, delay));
     }

@@ -2,8 +2,12 @@
 //
 //   printable text   as it is            a backslash   \\
 //   other bytes      \x00                invisible characters (direction marks, zero-width spaces)   \u{202e}
+//
+// Joiners between characters outside of ASCII stay, because Persian words and emoji are spelled with them.
 
-const HIDDEN = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Co}\p{Cn}\\]/gu;
+const HIDDEN = /(?!(?<=\P{ASCII})[\u200c\u200d]\P{ASCII})[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Co}\p{Cn}\\]/gu;
+/** The invisible parts of ordinary text: line ends, tabs, soft hyphens, joiners, direction marks but no overrides, and the tags of flags. */
+const SPELLING = /\r\n|[\n\t\u00ad\u061c\u200c-\u200f\u{e0020}-\u{e007f}]/gu;
 const ESCAPED = /\\(?:\\|x([0-9a-fA-F]{2})|u\{([0-9a-fA-F]{1,6})\})/g;
 
 /** Decodes base64 with either alphabet. */
@@ -36,7 +40,16 @@ export function textOf(bytes) {
 /** Whether bytes can be edited as text without losing or hiding any. */
 export function isPlain(bytes) {
   const text = textOf(bytes);
-  return text !== null && !/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Co}\p{Cn}]/u.test(text.replace(/[\n\t]/g, ""));
+  return text !== null && !/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Co}\p{Cn}]/u.test(text.replace(SPELLING, ""));
+}
+
+/** Returns at most `limit` bytes of a value as text that ends between characters. `size`: that of the value, of which `bytes` is the beginning. */
+export function preview(bytes, limit, size = bytes.length) {
+  let part = bytes.subarray(0, limit);
+  if (part.length === size) return isPlain(part) ? textOf(part) : show(part);
+  const text = [0, 1, 2, 3].map((cut) => textOf(part.subarray(0, part.length - cut))).find(Boolean);
+  if (text) part = utf8(text.slice(0, new Intl.Segmenter().segment(text).containing(text.length - 1).index)); // the last one may continue
+  return `${preview(part, limit)}…`;
 }
 
 const hex = (number, digits) => number.toString(16).padStart(digits, "0");
@@ -81,6 +94,11 @@ export function join(parts) {
     at += part.length;
   }
   return whole;
+}
+
+/** Compares two values. */
+export function same(one, other) {
+  return one.length === other.length && one.every((byte, at) => byte === other[at]);
 }
 
 /** The range_end for all keys with a prefix. */

@@ -34,6 +34,8 @@ export function setText(element, text) {
 const ICONS = {
   cluster: "M8 2.2a1.8 1.8 0 1 0 0 3.6 1.8 1.8 0 0 0 0-3.6M3.3 10.2a1.8 1.8 0 1 0 0 3.6 1.8 1.8 0 0 0 0-3.6M12.7 10.2a1.8 1.8 0 1 0 0 3.6 1.8 1.8 0 0 0 0-3.6M7.1 5.6 4.2 10.4M8.9 5.6l2.9 4.8M5.1 12h5.8",
   keys: "M10.5 2.5a3 3 0 1 0 0 6 3 3 0 0 0 0-6M8.4 7.6 2.5 13.5M4.6 11.4l1.8 1.8",
+  space: "M8 2a6 6 0 1 0 0 12A6 6 0 0 0 8 2M8 2v6h6",
+  clients: "M6 2v3M10 2v3M4 5h8v2.5a4 4 0 0 1-8 0zM8 11.5V14",
   leases: "M8 2a6 6 0 1 0 0 12A6 6 0 0 0 8 2M8 4.8V8l2.2 1.6",
   locks: "M4 7.5h8v6H4zM5.5 7.5V5.2a2.5 2.5 0 0 1 5 0v2.3",
   jobs: "M2 3.5h6M4.5 8H11M7 12.5h7",
@@ -84,6 +86,24 @@ export function figures(rows) {
   const list = facts(rows, "figures");
   for (const figure of list.children) figure.className = "figure";
   return list;
+}
+
+/** Asks the user to confirm an action. Returns true or false. */
+export function confirmed(question, text, act) {
+  return new Promise((resolve) => {
+    const close = (confirmed) => {
+      dialog.close();
+      dialog.remove();
+      resolve(confirmed);
+    };
+    const dialog = h(
+      "dialog",
+      { class: "card", "aria-labelledby": "question", oncancel: () => close(false) },
+      h("div", { class: "card-body" }, h("h2", { id: "question" }, question), h("p", { class: "muted" }, text), h("div", { class: "buttons" }, h("button", { class: "button danger", type: "button", onclick: () => close(true) }, act), h("button", { class: "button", type: "button", onclick: () => close(false), autofocus: true }, "Cancel"))),
+    );
+    document.body.append(dialog);
+    dialog.showModal();
+  });
 }
 
 let announcer = null;

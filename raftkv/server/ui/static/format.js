@@ -39,6 +39,7 @@ export function milliseconds(number) {
 /** A duration with at most two units. */
 export function span(seconds) {
   if (seconds === null || seconds === undefined) return NOTHING;
+  if (seconds === 0) return "0 s";
   if (seconds < 1) return `${Math.round(seconds * 1000)} ms`;
   if (seconds < 10) return `${seconds.toFixed(1).replace(/\.0$/, "")} s`;
   const parts = [["d", 86400], ["h", 3600], ["min", 60], ["s", 1]];

@@ -9,7 +9,7 @@ const PAGE = 50;
  * Creates a view of a list that the node returns in pages.
  *
  * name: of the view and its rows. title: in the menu. heading: above the table. search: placeholder of the search field.
- * tableOptions(): the options of `table`. items(response): the rows of this page. note(response, find): the text beside the heading.
+ * tableOptions(): the options of `table`. items(response): the rows of this page; null: unknown. note(response, find): the text beside the heading.
  * link: the text and the address of a related view.
  */
 export function list({ name, title, heading = title, search, tableOptions, items, note: noteText, link }) {
@@ -34,7 +34,8 @@ export function list({ name, title, heading = title, search, tableOptions, items
       const running = {
         parameters: { find, offset, limit: PAGE },
         update(response) {
-          rows.update(items(response));
+          rows.update(items(response) ?? []);
+          rows.element.hidden = items(response) === null;
           pages.update(offset, response.found);
           setText(note, noteText(response, find));
         },

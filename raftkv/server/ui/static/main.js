@@ -1,8 +1,11 @@
 // The frame of the page: user, navigation, connection to the node.
 
-import { ApiError, query, call, subscribe, token, onLoginRequired } from "./api.js";
-import { announce, announcements, h, icon, setText } from "./dom.js";
-import { count } from "./format.js";
+import { REQUIRE_LEADER, call, endSession, onLoginRequired, query, subscribe, token } from "./api.js";
+import { announcements, confirmed, h, icon, setText } from "./dom.js";
+import { BROKEN_LINK, explain, notice } from "./errors.js";
+import { freshness } from "./freshness.js";
+import { currentView, go, onNavigation } from "./navigation.js";
+import { clients } from "./views/clients.js";
 import { cluster } from "./views/cluster.js";
 import { events } from "./views/events.js";
 import { job, jobs, machines } from "./views/jobs.js";
@@ -10,35 +13,28 @@ import { keys } from "./views/keys.js";
 import { lease, leases } from "./views/leases.js";
 import { lock, locks } from "./views/locks.js";
 import { quorum, quorums } from "./views/quorums.js";
+import { space } from "./views/space.js";
 
-const VIEWS = { cluster, keys, leases, lease, locks, lock, jobs, job, machines, quorums, quorum, events };
-const MENU = ["cluster", "keys", "leases", "locks", "jobs", "quorums", "events"];
+// A view's open(content, parameters, context) returns:
+//
+//   topic, parameters    of its query; the topic is by default the name of the view
+//   update(response)     shows a response of that query
+//   freshness(state)     optional: the state of freshness.js has changed
+//   move(parameters)     optional: shows another address of this view, and returns false if it must be opened anew for that
+//   draft()              optional: the user's unsaved edit, or null. After signing in again, it is in the context
+//   close()              optional
+const VIEWS = { cluster, keys, space, leases, lease, locks, lock, jobs, job, machines, quorums, quorum, clients, events };
+const MENU = ["cluster", "keys", "space", "leases", "locks", "jobs", "quorums", "clients", "events"];
 
 let session = null;
-let stop = () => {};
-
-// --- navigation ---------------------------------------------------------------------------------------------------------
-
-/** Returns the view and the parameters of an address such as "#/job?name=mnist". */
-function currentView() {
-  const [path, parameters = ""] = location.hash.replace(/^#\/?/, "").split("?");
-  return { view: path in VIEWS ? path : "cluster", parameters: Object.fromEntries(new URLSearchParams(parameters)) };
-}
-
-/** Navigates. `replace` adds no entry to the browser's history. */
-export function go(view, parameters = {}, replace = false) {
-  const given = Object.entries(parameters).filter(([, value]) => value !== "" && value !== null && value !== undefined);
-  const target = `#/${view}${given.length ? `?${new URLSearchParams(given)}` : ""}`;
-  if (replace) history.replaceState(null, "", target);
-  else location.hash = target;
-}
+let running = null;
+let interrupted = null;
+let closeFrame = () => {};
 
 // --- signing in ---------------------------------------------------------------------------------------------------------
 
 function showLogin(message = "") {
-  stop();
-  stop = () => {};
-  session = null;
+  closeFrame();
   const user = h("input", { type: "text", id: "user", autocomplete: "username", required: true, spellcheck: "false", autocapitalize: "none" });
   const password = h("input", { type: "password", id: "password", autocomplete: "current-password", required: true });
   const problem = h("p", { class: "notice bad", role: "alert", hidden: !message }, message);
@@ -48,12 +44,12 @@ function showLogin(message = "") {
     event.preventDefault();
     button.disabled = true;
     try {
-      const response = await call("/v3/auth/authenticate", { name: user.value, password: password.value });
+      const response = await call("/v3/auth/authenticate", { name: user.value, password: password.value }, REQUIRE_LEADER);
       token.set(response.token);
       await begin();
     } catch (error) {
       problem.hidden = false;
-      setText(problem, error instanceof ApiError ? loginErrorText(error) : "The node does not respond.");
+      setText(problem, explain(error));
       password.value = "";
       password.focus();
     } finally {
@@ -76,15 +72,13 @@ function showLogin(message = "") {
   user.focus();
 }
 
-function loginErrorText(error) {
-  if (/authentication failed/.test(error.message)) return "Wrong user name or password.";
-  if (/authentication is not enabled/.test(error.message)) return "Authentication has been disabled. Reload the page.";
-  return error.message;
-}
-
 async function signOut() {
-  token.forget();
-  showLogin();
+  if (!(await mayLeave())) return;
+  closeFrame();
+  document.body.replaceChildren();
+  const ended = await endSession();
+  const reason = ended === null ? "The member does not respond" : "The cluster uses signed tokens";
+  showLogin(ended ? "" : `You are signed out of this page. ${reason}, so your token stays valid until it expires.`);
 }
 
 // --- the frame ----------------------------------------------------------------------------------------------------------
@@ -119,10 +113,10 @@ function frame() {
   const node = h("dd", { class: "name" });
   const version = h("dd");
   const title = h("h1", { tabindex: "-1" });
-  const nodeStatus = h("div", { class: "node-status" });
-  const notice = h("div", { role: "alert" });
+  const refusal = h("div", { role: "alert" });
   const content = h("div", { class: "view" });
-  const user = session.auth && h("div", {}, h("dt", { class: "unseen" }, "User"), h("dd", {}, `${session.user} `, h("button", { class: "button quiet", type: "button", onclick: signOut }, "Sign out")));
+  const fresh = freshness(content, session);
+  const user = session.auth && h("div", {}, h("dt", { class: "unseen" }, "User"), h("dd", { class: "name" }, `${session.user} `, h("button", { class: "button quiet", type: "button", onclick: signOut }, "Sign out")));
   const side = h(
     "div",
     { class: "side" },
@@ -130,12 +124,12 @@ function frame() {
     h("nav", { class: "nav", "aria-label": "Views" }, h("ul", {}, links.map((link) => h("li", {}, link)))),
     h("footer", { class: "side-foot" }, h("dl", {}, h("dt", {}, "Member"), node, h("dt", {}, "Version"), version), user && h("dl", { class: "who" }, user), themeSwitch()),
   );
-  const main = h("main", { class: "main", id: "main", tabindex: "-1" }, h("header", { class: "head" }, title, nodeStatus), notice, content);
+  const main = h("main", { class: "main", id: "main", tabindex: "-1" }, h("header", { class: "head" }, title, fresh.line), fresh.element, refusal, content);
   const skip = h("a", { class: "skip", href: "#main", onclick: (event) => (event.preventDefault(), title.focus()) }, "Skip to the content");
   document.body.replaceChildren(skip, h("div", { class: "app" }, side, main), announcements());
   setText(node, session.name);
   setText(version, session.version);
-  return { links, title, nodeStatus, notice, content };
+  return { links, title, fresh, refusal, content };
 }
 
 /** Only clusters that serve torchft have quorums. */
@@ -144,108 +138,129 @@ function showQuorumsLink(parts, nodeStatus) {
   link.parentElement.hidden = !nodeStatus.has_quorums && !link.hasAttribute("aria-current");
 }
 
-function showNodeStatus(parts, nodeStatus, before) {
-  showQuorumsLink(parts, nodeStatus);
-  const alarms = nodeStatus.alarms ? h("span", { class: "tag bad" }, `${count(nodeStatus.alarms)} ${nodeStatus.alarms === 1 ? "alarm" : "alarms"}`) : null;
-  const lost = nodeStatus.lost.length ? h("span", { class: "tag bad" }, `${nodeStatus.lost.join(", ")} disconnected`) : null;
-  const leader = nodeStatus.leader ? h("span", {}, "Leader ", h("b", { class: "name" }, nodeStatus.leader_name || nodeStatus.leader)) : h("span", { class: "tag bad" }, "No leader");
-  parts.nodeStatus.replaceChildren(...[alarms, lost, leader, h("span", {}, "Revision ", h("b", {}, count(nodeStatus.revision)))].filter(Boolean));
-  if (before && before.leader !== nodeStatus.leader) announce(nodeStatus.leader ? `${nodeStatus.leader_name} is the leader now.` : "There is no leader.");
-}
-
 // --- views --------------------------------------------------------------------------------------------------------------
 
+async function mayLeave() {
+  return !running?.draft?.() || confirmed("Discard your changes?", "The key that you are editing is not saved.", "Discard");
+}
+
+function closeView() {
+  running?.unsubscribe();
+  running?.close?.();
+  running = null;
+}
+
+/** Shows the view of the current address. Returns false if that is the same as before, with other parameters. */
 function show(parts) {
-  stop();
   const { view, parameters } = currentView();
-  const shown = VIEWS[view];
-  const listed = shown.menu ?? view;
-  parts.links.forEach((link, at) => (MENU[at] === listed ? link.setAttribute("aria-current", "page") : link.removeAttribute("aria-current")));
-  showQuorumsLink(parts, session);
-  parts.links[MENU.indexOf(listed)].scrollIntoView({ block: "nearest", inline: "nearest" }); // a phone has no room for all of them
-  setText(parts.title, shown.heading?.(parameters) ?? shown.title);
+  try {
+    if (running?.view === view && running.move?.(parameters)) return false;
+    closeView();
+    const shown = Object.hasOwn(VIEWS, view) ? VIEWS[view] : null;
+    const listed = shown?.menu ?? view;
+    parts.links.forEach((link, at) => (MENU[at] === listed ? link.setAttribute("aria-current", "page") : link.removeAttribute("aria-current")));
+    showQuorumsLink(parts, session);
+    setText(parts.title, shown?.title ?? "Not found");
+    if (shown?.heading) setText(parts.title, shown.heading(parameters));
+    if (shown === null) refuse(parts, BROKEN_LINK);
+    else open(parts, view, parameters);
+  } catch (error) {
+    if (error.name !== "InvalidCharacterError") throw error; // a key in the address is not base64
+    refuse(parts, BROKEN_LINK);
+  }
   document.title = `${parts.title.textContent} · raftkv`;
-  parts.notice.replaceChildren();
+  return true;
+}
+
+function open(parts, view, parameters) {
+  parts.refusal.replaceChildren();
   parts.content.replaceChildren();
   parts.content.setAttribute("aria-busy", "true");
-  const running = shown.open(parts.content, parameters, { session, go });
-  let leave = followView(parts, running, view);
-  running.restart = (changed) => {
-    leave();
-    running.parameters = changed;
-    leave = followView(parts, running, view);
-  };
-  stop = () => {
-    leave();
-    running.close?.();
-    stop = () => {};
-  };
+  const draft = interrupted?.user === session.user && interrupted.address === location.hash ? interrupted.draft : null;
+  interrupted = null;
+  run(parts, Object.assign(VIEWS[view].open(parts.content, parameters, { session, go, mayLeave, draft }), { view }));
 }
 
-function followView(parts, running, view) {
-  let before = null;
-  let misses = 0;
-  return subscribe(running.topic ?? view, running.parameters, {
+/** Shows a message in place of the view. The state of the member is still followed. */
+function refuse(parts, message) {
+  closeView();
+  parts.content.replaceChildren();
+  parts.refusal.replaceChildren(notice("info", message));
+  run(parts, { topic: "session", update() {} });
+}
+
+function run(parts, opened) {
+  running = opened;
+  opened.restart = (parameters = {}) => {
+    opened.unsubscribe?.();
+    opened.unsubscribe = follow(parts, opened, parameters);
+  };
+  opened.restart(opened.parameters);
+  opened.freshness?.(parts.fresh.state);
+  parts.fresh.drawAge();
+}
+
+function follow(parts, opened, parameters) {
+  function changeFreshness(change) {
+    const before = parts.fresh.state;
+    change();
+    if (parts.fresh.state !== before) opened.freshness?.(parts.fresh.state);
+  }
+  return subscribe(opened.topic ?? opened.view, parameters, {
     response(response) {
       parts.content.removeAttribute("aria-busy");
-      running.update(response);
+      parts.fresh.drawAge();
+      opened.update(response);
     },
     nodeStatus(nodeStatus) {
-      if (misses) {
-        parts.notice.replaceChildren();
-        if (misses > 1) announce(`${nodeStatus.name} responds again.`);
-        misses = 0;
-      }
-      showNodeStatus(parts, nodeStatus, before);
-      running.nodeStatus?.(nodeStatus);
-      before = nodeStatus;
       session = { ...session, ...nodeStatus };
+      showQuorumsLink(parts, session);
+      changeFreshness(() => parts.fresh.status(nodeStatus));
     },
+    lost: (error) => changeFreshness(() => parts.fresh.lost(error)),
     error(error) {
-      const words = error.code === 7 ? `${session.user} has no permission for this.` : error.message;
-      parts.notice.replaceChildren(h("p", { class: "notice bad" }, icon("bad"), words));
-    },
-    lost() {
-      misses += 1;
-      if (misses === 2) parts.notice.replaceChildren(lostNotice());
+      if (opened.topic === "session") changeFreshness(() => parts.fresh.lost(error));
+      else refuse(parts, error.denied ? `${session.user} has no permission for this.` : error.code === 3 ? BROKEN_LINK : explain(error));
     },
   });
-}
-
-/** The node does not respond. Offers the pages of the other members. */
-function lostNotice() {
-  const others = (session.peers ?? []).filter((url) => URL.canParse(url)).map((url) => h("a", { href: `${new URL(url).origin}/ui/${location.hash}` }, new URL(url).host));
-  const ways = others.length ? [" Other members: ", ...others.flatMap((link, at) => (at ? [", ", link] : [link])), "."] : null;
-  return h("div", { class: "notice bad" }, icon("bad"), h("div", { class: "grow" }, h("span", {}, h("b", {}, `${session.name || "The node"} does not respond.`), " The page may be out of date. Reconnecting.", ways)));
 }
 
 async function begin() {
   session = await query("session");
   const parts = frame();
-  show(parts);
-  let first = true;
-  window.onhashchange = () => {
-    show(parts);
-    parts.title.focus({ preventScroll: !first });
-    first = false;
+  const endNavigation = onNavigation(mayLeave, () => {
+    if (!show(parts)) return;
+    parts.title.focus({ preventScroll: true });
     scrollTo(0, 0);
+  });
+  closeFrame = () => {
+    endNavigation();
+    closeView();
+    parts.fresh.close();
+    closeFrame = () => {};
   };
+  show(parts);
 }
 
 onLoginRequired(() => {
-  window.onhashchange = null;
   const had = token.get() !== null;
   token.forget();
   if (document.querySelector("form.gate-card")) return;
+  const draft = running?.draft?.();
+  if (draft) interrupted = { user: session.user, address: location.hash, draft };
   showLogin(had ? "Your session has ended. Sign in again." : "");
+});
+
+addEventListener("beforeunload", (event) => {
+  if (interrupted || running?.draft?.()) event.preventDefault();
 });
 
 async function start() {
   try {
     await begin();
   } catch (error) {
-    if (error instanceof ApiError && error.needsLogin) return;
-    document.body.replaceChildren(h("main", { class: "gate" }, h("p", { class: "notice bad", role: "alert" }, `The node does not respond: ${error.message}. Reconnecting.`)));
+    if (error.needsLogin) return;
+    document.body.replaceChildren(h("main", { class: "gate" }, h("p", { class: "notice bad", role: "alert" }, `${explain(error)} Reconnecting.`)));
     setTimeout(start, 2000);
   }
 }

@@ -44,7 +44,7 @@ export function table({ caption, columns, key, empty, faded = () => false, chose
   }
 
   function create(row) {
-    const cells = columns.map((column) => h(column.head ? "th" : "td", { class: column.kind, scope: column.head ? "row" : null }));
+    const cells = columns.map((column) => h(column.head ? "th" : "td", { class: column.kind, scope: column.head ? "row" : null, "data-title": column.title || null }));
     const element = h("tr", {}, cells);
     const signs = columns.map(() => null);
     const line = {
@@ -83,7 +83,7 @@ export function pager(what, limit, turn) {
   const words = h("span", { "aria-live": "polite" });
   const before = h("button", { class: "button", type: "button", onclick: () => turn(Math.max(0, at - limit)) }, "Previous");
   const after = h("button", { class: "button", type: "button", onclick: () => turn(at + limit) }, "Next");
-  const element = h("nav", { class: "pager", "aria-label": `Pages of ${what}` }, words, before, after);
+  const element = h("nav", { class: "pager", hidden: true, "aria-label": `Pages of ${what}` }, words, before, after);
   let at = 0;
   return {
     element,

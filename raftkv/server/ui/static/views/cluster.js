@@ -2,6 +2,7 @@
 
 import { announce, card, empty, figures as figuresOf, h, icon, name, setText, tag } from "../dom.js";
 import { barChart, sparkline } from "../draw.js";
+import { notice } from "../errors.js";
 import { NOTHING, count, milliseconds, plural, rate, size, span } from "../format.js";
 import { table } from "../table.js";
 import { urgentCard } from "./jobs.js";
@@ -13,7 +14,8 @@ function role(member, snapshot) {
   return member.learner ? tag("learner") : tag("follower");
 }
 
-function verdict(findings, urgentJobs) {
+function verdict(findings, urgentJobs, freshness) {
+  if (freshness === "lost" || (freshness !== "current" && !findings.length)) return notice("info", "The state of the cluster is unknown.");
   if (!findings.length && urgentJobs) {
     const words = `${plural(urgentJobs, "job")} ${urgentJobs === 1 ? "needs" : "need"} attention.`;
     return h("div", { class: "notice warn" }, icon("warn"), h("div", { class: "grow" }, h("b", {}, words), h("div", { class: "muted" }, "The members report no problems.")));
@@ -33,15 +35,15 @@ function lag(member, snapshot) {
 }
 
 /** Values of the whole cluster: the leader's, or without a leader those of this node. */
-function figures(snapshot) {
+function figures(snapshot, lost) {
   const leader = snapshot.members.find((member) => member.id === snapshot.leader && member.responds);
   const one = leader ?? snapshot.members.find((member) => member.id === snapshot.node) ?? {};
   const reads = snapshot.members.reduce((sum, member) => sum + (member.now.reads_per_s ?? 0), 0);
   const responding = snapshot.members.filter((member) => member.responds).length;
   const leading = snapshot.members.find((member) => member.id === snapshot.leader);
   return [
-    ["Leader", leading ? name(leading.name || leading.id) : "none"],
-    ["Members", [`${responding}`, h("span", { class: "small" }, ` of ${snapshot.members.length} respond`)]],
+    ["Leader", lost ? "unknown" : leading ? name(leading.name || leading.id) : "none"],
+    ["Members", lost ? "unknown" : [`${responding}`, h("span", { class: "small" }, ` of ${snapshot.members.length} respond`)]],
     ["Term", count(snapshot.term)],
     ["Revision", count(snapshot.revision)],
     ["Entries/s", rate(one.now?.writes_per_s)],
@@ -80,6 +82,7 @@ export const cluster = {
   open(content) {
     let snapshot = { members: [] };
     let shownFindings = null;
+    let freshness = "current";
     const lines = new Map();
     const line = (member) => lines.get(member.id) ?? lines.set(member.id, sparkline()).get(member.id);
     const known = (member, text) => (member.responds || member.term ? text : NOTHING);
@@ -139,17 +142,25 @@ export const cluster = {
       card("Alarms", {}, alarms.element),
     );
 
+    function summarize() {
+      const now = JSON.stringify([snapshot.findings, snapshot.urgent?.found, freshness]);
+      if (now !== shownFindings) {
+        state.replaceChildren(verdict(snapshot.findings, snapshot.urgent?.found, freshness));
+        if (shownFindings !== null && snapshot.findings.length && freshness !== "lost") announce(`${snapshot.findings[0].subject}: ${snapshot.findings[0].text}`);
+        shownFindings = now;
+      }
+      numbers.replaceChildren(...figuresOf(figures(snapshot, freshness === "lost")).children);
+    }
+
     return {
+      freshness(to) {
+        freshness = to;
+        if (snapshot.findings) summarize();
+      },
       update(response) {
         snapshot = { ...response, members: response.members.toSorted((one, other) => one.name.localeCompare(other.name, "en", { numeric: true })) };
         for (const member of snapshot.members) if (member.responds && member.now.sync_p99_ms !== null) line(member).add(member.now.sync_p99_ms);
-        const now = JSON.stringify([snapshot.findings, snapshot.urgent?.found]);
-        if (now !== shownFindings) {
-          state.replaceChildren(verdict(snapshot.findings, snapshot.urgent?.found));
-          if (shownFindings !== null && snapshot.findings.length) announce(`${snapshot.findings[0].subject}: ${snapshot.findings[0].text}`);
-          shownFindings = now;
-        }
-        numbers.replaceChildren(...figuresOf(figures(snapshot)).children);
+        summarize();
         recent.replaceChildren(...charts(snapshot.charts));
         setText(membersNote, `${plural(snapshot.members.filter((one) => !one.learner).length, "voter")}, cluster ${snapshot.cluster}`);
         urgent.update(snapshot.urgent);

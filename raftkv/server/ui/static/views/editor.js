@@ -44,11 +44,13 @@ export function editor(changed) {
   function turn() {
     shown = mode.value;
     draw();
+    changed();
   }
 
   function typed() {
     try {
-      bytes = shown === "text" ? utf8(area.value) : fromBase64(area.value.replace(/\s/g, ""));
+      bytes = shown === "text" ? utf8(withLineEnds(area.value, textOf(bytes))) : fromBase64(area.value.replace(/\s/g, ""));
+      text.disabled = shown !== "text" && !isPlain(bytes);
       setText(problem, "");
       setText(label, `Value, ${size(bytes.length)}`);
       if (!pre.hidden) setText(pre, dump(bytes));
@@ -61,25 +63,14 @@ export function editor(changed) {
   return { element, set, get: () => bytes, get valid() { return !problem.textContent; } };
 }
 
-/** Compares two values. */
-export function same(one, other) {
-  return one.length === other.length && one.every((byte, at) => byte === other[at]);
-}
-
-/** Asks the user to confirm an action. Returns true or false. */
-export function confirmed(question, text, act) {
-  return new Promise((resolve) => {
-    const close = (confirmed) => {
-      dialog.close();
-      dialog.remove();
-      resolve(confirmed);
-    };
-    const dialog = h(
-      "dialog",
-      { class: "card", "aria-labelledby": "question", oncancel: () => resolve(false) },
-      h("div", { class: "card-body" }, h("h2", { id: "question" }, question), h("p", { class: "muted" }, text), h("div", { class: "buttons" }, h("button", { class: "button danger", type: "button", onclick: () => close(true) }, act), h("button", { class: "button", type: "button", onclick: () => close(false), autofocus: true }, "Cancel"))),
-    );
-    document.body.append(dialog);
-    dialog.showModal();
-  });
+/** A text area turns CRLF into LF. Restores the line ends of `before` around the edit, and uses CRLF within it. */
+function withLineEnds(edited, before) {
+  if (!before.includes("\r\n")) return edited;
+  const units = before.match(/\r\n|[^]/g);
+  const shortest = Math.min(units.length, edited.length);
+  let head = 0;
+  let tail = 0;
+  while (head < shortest && units[head].at(-1) === edited[head]) head += 1;
+  while (head + tail < shortest && units.at(-1 - tail).at(-1) === edited.at(-1 - tail)) tail += 1;
+  return units.slice(0, head).join("") + edited.slice(head, edited.length - tail).replaceAll("\n", "\r\n") + units.slice(units.length - tail).join("");
 }

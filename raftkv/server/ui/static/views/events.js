@@ -1,6 +1,7 @@
 // Events that this node has recorded.
 
-import { card, empty, h, icon, name, setText, tag } from "../dom.js";
+import { card, empty, h, name, setText, tag } from "../dom.js";
+import { explain } from "../errors.js";
 import { moment } from "../format.js";
 import { table } from "../table.js";
 import { query } from "../api.js";
@@ -15,10 +16,11 @@ export const events = {
     let older = [];
     let newest = [];
     let more = false;
+    let since = null;
     const kind = parameters.kind ?? "";
     const rows = table({
       caption: "Events, the newest first",
-      key: (event) => event.number,
+      key: (event) => `${event.at} ${event.number}`,
       empty: empty("events", "No events", "Changes of leaders and members, alarms and rounds of jobs appear here."),
       columns: [
         { title: "Time", head: true, cell: (event) => moment(event.at) },
@@ -31,12 +33,13 @@ export const events = {
     const choice = h("select", { "aria-label": "Kind of events", onchange: () => go("events", { kind: choice.value }) }, KINDS.map(([value, title]) => h("option", { value, selected: value === kind }, title)));
     const note = h("span", { class: "note" });
     const further = h("button", { class: "button", type: "button", onclick: load }, "Show older events");
-    const foot = h("div", { class: "pager" }, further);
+    const foot = h("div", { class: "pager", hidden: true }, further);
     content.append(card("Events", { note, right: choice }, rows.element, foot));
 
     async function load() {
       const last = [...newest, ...older].at(-1);
-      const response = await query("events", { kind, before: last.number, limit: 100 });
+      const response = await query("events", { kind, before: last.number, limit: 100 }).catch((error) => setText(note, explain(error)));
+      if (response?.since !== since) return;
       older = [...older, ...response.events];
       more = response.more;
       show();
@@ -52,6 +55,7 @@ export const events = {
       topic: "events",
       parameters: { kind, limit: 100 },
       update(response) {
+        if (response.since !== since) [since, older, newest] = [response.since, [], []]; // a restarted member numbers its events anew
         const floor = response.events.at(-1)?.number ?? 0;
         older = [...newest.filter((event) => event.number < floor), ...older];
         newest = response.events;

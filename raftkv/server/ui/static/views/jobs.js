@@ -2,6 +2,7 @@
 
 import { announce, card, empty, facts, figures, h, icon, name, setText, tag } from "../dom.js";
 import { rankGrid, timeline } from "../draw.js";
+import { notice } from "../errors.js";
 import { NOTHING, count, moment, plural, span } from "../format.js";
 import { list } from "../list.js";
 import { pager, table } from "../table.js";
@@ -12,6 +13,8 @@ const RANKS = 50;
 const TONES = { waiting: "warn", training: "good", standstill: "bad", paused: "accent", abandoned: "bad", succeeded: "good", failed: "bad" };
 
 const phase = (job) => tag(job.state, TONES[job.state] ?? "");
+
+const reported = (number) => (number === null ? h("span", { class: "muted small" }, "not reported") : count(number));
 
 function nodes(job) {
   const range = job.min_nodes === job.max_nodes ? `${job.max_nodes}` : `${job.min_nodes}–${job.max_nodes}`;
@@ -86,7 +89,7 @@ export const jobs = list({
       ...STATE_COLUMNS,
       { title: "Round", kind: "number", cell: (job) => count(job.round) },
       { title: "Nodes", kind: "number", sign: (job) => `${job.phase}${job.ready}/${job.world_size}/${job.max_nodes}`, cell: nodes },
-      { title: "Step", kind: "number", hint: "Highest reported step", cell: (job) => count(job.step) },
+      { title: "Step", kind: "number", hint: "Highest reported step", sign: (job) => String(job.step), cell: (job) => reported(job.step) },
       { title: "Checkpoint", kind: "number", hint: "Step of the latest complete checkpoint", cell: (job) => count(job.last_checkpoint) },
       { title: "Restarts", kind: "number", cell: (job) => count(job.restarts) },
       { title: "Open barriers", kind: "number", cell: (job) => count(job.open_barriers) },
@@ -144,15 +147,16 @@ function summaryOf(found) {
       ["Since", moment(found.since)],
       ["Round", count(found.round)],
       ["Nodes", nodes(found)],
-      ["Step", count(found.step)],
+      ["Ranks", found.token ? reported(found.workers) : NOTHING, "The workers of all nodes"],
+      ["Step", reported(found.step)],
       ["Restarts", count(found.restarts)],
-      ["Last checkpoint", found.last_checkpoint === null ? "none" : count(found.last_checkpoint)],
+      ["Last checkpoint", reported(found.last_checkpoint)],
       ["Fencing token", found.token ? count(found.token) : NOTHING],
       found.quorum !== null && ["Quorum", quorumLink(found.name, count(found.quorum)), "Of torchft's lighthouse"],
     ],
   );
   const kind = found.outcome === "failed" ? "bad" : "warn";
-  const account = found.account.map((line) => h("p", { class: `notice ${kind}` }, icon(kind), h("span", {}, name(line))));
+  const account = found.account.map((line) => notice(kind, name(line)));
   return [shown, preemption(found), why(found), ...account].filter(Boolean);
 }
 
@@ -168,7 +172,7 @@ function why(found) {
   const warns = found.phase !== "closed" && found.end_kind !== "growth" && !found.newcomer;
   const kind = warns ? "warn" : found.outcome === "succeeded" ? "good" : "info";
   const words = found.phase === "closed" ? "The job ended" : "The last round ended";
-  return h("p", { class: `notice ${kind}` }, icon(kind), h("span", {}, `${words}: `, name(found.reason)));
+  return notice(kind, `${words}: `, name(found.reason));
 }
 
 const ACTIVITIES = {
@@ -264,22 +268,23 @@ function ranksCard(job, turn) {
   const words = h("p", { class: "muted small" });
   let drawn = "";
   const rows = table({
-    caption: "Ranks of the job and the nodes that have them",
+    caption: "Nodes of the job by node rank",
     key: (rank) => rank.rank,
     faded: (rank) => rank.state === "g",
-    empty: empty("jobs", "No ranks yet", "Ranks are assigned when a round forms its world."),
+    empty: empty("jobs", "No nodes yet", "Nodes get their ranks when a round forms its world."),
     columns: [
-      { title: "Rank", head: true, kind: "number", cell: (rank) => count(rank.rank) },
+      { title: "Node rank", head: true, kind: "number", cell: (rank) => count(rank.rank) },
       { title: "Node", sign: (rank) => rank.node, cell: (rank) => name(rank.node) },
       { title: "State", sign: (rank) => rank.state + rank.awaited, cell: (rank) => (rank.awaited ? tag(rank.awaited, "bad") : tag(...STATES[rank.state])) },
+      { title: "Ranks", kind: "number", hint: "The number of its workers", cell: (rank) => count(rank.workers) },
       { title: "Address", cell: (rank) => rank.address || NOTHING },
       { title: "Topology", kind: "wrap", cell: (rank) => rank.segments.join(" › ") || NOTHING },
       { title: "Failures", kind: "number", cell: (rank) => count(rank.failures) },
     ],
   });
-  const pages = pager("ranks", RANKS, turn);
+  const pages = pager("nodes", RANKS, turn);
   const legend = h("div", { class: "legend" }, [["work", "running"], ["good", "done"], ["over", "lost"], ["open", "slow"], ["bad", "hangs"]].map(([kind, text]) => h("span", {}, h("i", { class: kind }), text)));
-  const element = card("Ranks on nodes", { right: legend }, h("div", { class: "card-body" }, grid, words), rows.element, pages.element);
+  const element = card("Nodes", { right: legend }, h("div", { class: "card-body" }, grid, words), rows.element, pages.element);
 
   return {
     element,
@@ -312,7 +317,7 @@ function shaded(found) {
 
 function tally({ states, steps }) {
   const counts = Object.entries(STATES).map(([letter, [words]]) => [[...states].filter((one) => one === letter).length, words]);
-  const ranks = counts.filter(([number]) => number).map(([number, words]) => `${plural(number, "rank")} ${words}`);
+  const ranks = counts.filter(([number]) => number).map(([number, words]) => `${plural(number, "node")} ${words}`);
   const workers = [[steps?.stragglers, "slow"], [steps?.hung, "hung"]].filter(([number]) => number).map(([number, words]) => `${plural(number, "worker")} ${words}`);
   return [...ranks, ...workers].join(", ");
 }
@@ -340,7 +345,8 @@ function stepsCard() {
     update({ steps }) {
       const workers = [...(steps?.each ?? [])].sort((one, other) => Number(other.hung ?? 0) - Number(one.hung ?? 0) || (one.score ?? 0) - (other.score ?? 0));
       rows.update(workers.slice(0, 100));
-      setText(note, steps?.workers ? `steps ${count(Number(steps.lowest_step ?? 0))} to ${count(Number(steps.highest_step ?? 0))}, ${plural(steps.workers ?? 0, "worker")}, ${count(steps.stragglers ?? 0)} slow, ${count(steps.hung ?? 0)} hung` : "");
+      rows.element.hidden = steps === null;
+      setText(note, steps === null ? "unknown: only the leader knows them" : steps.workers ? `steps ${count(Number(steps.lowest_step ?? 0))} to ${count(Number(steps.highest_step ?? 0))}, ${plural(steps.workers ?? 0, "worker")}, ${count(steps.stragglers ?? 0)} slow, ${count(steps.hung ?? 0)} hung` : "");
     },
   };
 }
@@ -352,12 +358,12 @@ function barriersCard() {
   const rows = table({
     caption: "Barriers of the world",
     key: (barrier) => barrier.name,
-    empty: empty("locks", "No barriers", "Barriers of this round appear here with their missing ranks."),
+    empty: empty("locks", "No barriers", "Barriers of this round appear here with their missing nodes."),
     columns: [
       { title: "Barrier", head: true, kind: "wrap", sign: (barrier) => barrier.name, cell: (barrier) => name(barrier.name) },
       { title: "State", sign: (barrier) => barrier.outcome, cell: (barrier) => tag(barrier.outcome.replace("_", " "), kinds[barrier.outcome]) },
       { title: "Arrived", kind: "number", cell: (barrier) => `${count(barrier.arrived)} of ${count(barrier.expected)}` },
-      { title: "Missing ranks", kind: "wrap", cell: (barrier) => missing(barrier.missing.map((one) => `${one.rank ?? "?"} (${one.node})`), barrier.expected - barrier.arrived) },
+      { title: "Missing nodes", kind: "wrap", cell: (barrier) => missing(barrier.missing.map((one) => `${one.rank ?? "?"} (${one.node})`), barrier.expected - barrier.arrived) },
     ],
   });
   return { element: card("Barriers", {}, rows.element), update: (found) => rows.update(found.barriers) };
@@ -380,7 +386,7 @@ function checkpointsCard() {
       { title: "State", sign: (checkpoint) => String(checkpoint.whole), cell: (checkpoint) => (checkpoint.whole ? tag("complete", "good") : tag("being written", "accent")) },
       { title: "Shards", kind: "number", cell: (checkpoint) => `${count(checkpoint.parts)} of ${count(checkpoint.world_size)}` },
       { title: "Round", kind: "number", cell: (checkpoint) => count(checkpoint.round) },
-      { title: "Path or missing ranks", kind: "wrap", hint: "The path is that of the first shard", cell: (checkpoint) => (checkpoint.whole ? checkpoint.path || NOTHING : missing(checkpoint.missing, checkpoint.world_size - checkpoint.parts)) },
+      { title: "Path or missing nodes", kind: "wrap", hint: "The path is that of the first shard", cell: (checkpoint) => (checkpoint.whole ? checkpoint.path || NOTHING : missing(checkpoint.missing, checkpoint.world_size - checkpoint.parts)) },
     ],
   });
   return {

@@ -1,21 +1,30 @@
 // A key: its value, edited with compare-and-swap, its history, and live changes.
 
-import { ApiError, query, call, stream, write } from "../api.js";
-import { fromBase64, isPlain, parse, show, textOf, toBase64, toUrl } from "../bytes.js";
-import { announce, card, empty, facts, h, icon, name, setText } from "../dom.js";
+import { query, call, stream, write } from "../api.js";
+import { fromBase64, parse, preview, same, show, toBase64, toUrl } from "../bytes.js";
+import { announce, card, confirmed, empty, facts, h, icon, name, setText } from "../dom.js";
+import { explain, notice } from "../errors.js";
 import { NOTHING, count, size } from "../format.js";
 import { table, tabs } from "../table.js";
-import { confirmed, editor, same } from "./editor.js";
+import { editor } from "./editor.js";
 import { leaseLink } from "./leases.js";
 
 const NONE = { mod_revision: "0", version: "0", value: "" };
 
-/** Creates the panel of a key, or of a new one if `bytes` is null. Calls `written(bytes)` after a change. */
-export function keyPanel(bytes, { written }) {
+/**
+ * Creates the panel of a key, or of a new one if `bytes` is null.
+ *
+ * newName: the suggestion for a new key. tab: the one to open. draft: an edit to continue. Calls `written(bytes)` after a change, and
+ * `turned(tab)` when a tab opens.
+ */
+export function keyPanel(bytes, { newName = "", tab, draft, written, turned }) {
   const encoded = bytes === null ? null : toBase64(bytes);
   const watching = new AbortController();
   let base = NONE;
   let newest = NONE;
+  let refused = NONE; // the version that the last conflict shows
+  let known = bytes === null;
+  let writing = false;
   let closed = false;
 
   // --- present value ------------------------------------------------------------------------------------------------
@@ -23,35 +32,42 @@ export function keyPanel(bytes, { written }) {
   const about = h("dl", { class: "facts" });
   const conflict = h("div", { role: "alert" });
   const problem = h("div", { role: "alert" });
-  const keyField = h("input", { type: "text", class: "mono", id: "new-key", spellcheck: "false", autocomplete: "off", "aria-describedby": "key-hint" });
+  const keyField = h("input", { type: "text", class: "mono", id: "new-key", spellcheck: "false", autocomplete: "off", "aria-describedby": "key-hint", value: draft?.name ?? newName, oninput: () => conflict.replaceChildren() });
   const edit = editor(() => refreshButtons());
   const save = h("button", { class: "button first", type: "button", onclick: () => put(base.mod_revision) }, bytes === null ? "Create" : "Save");
   const discard = h("button", { class: "button", type: "button", onclick: () => take(newest) }, "Discard changes");
   const remove = h("button", { class: "button danger", type: "button", onclick: erase }, "Delete");
-  const value = h("div", {}, edit.element, h("div", { class: "card-body" }, conflict, problem, h("div", { class: "buttons" }, save, bytes !== null && discard, bytes !== null && remove)));
+  const overwrite = h("button", { class: "button danger", type: "button", onclick: () => put(refused.mod_revision) }, "Overwrite it");
+  const form = h("div", { hidden: !known }, edit.element, h("div", { class: "card-body" }, conflict, problem, h("div", { class: "buttons" }, save, bytes !== null && discard, bytes !== null && remove)));
+  const value = h("div", {}, form);
   const past = history(encoded, (revision, old) => {
     edit.set(old);
     refreshButtons();
     choose.select("value");
     announce(`The value of revision ${revision} is in the editor and not saved.`);
   });
-  const choose = tabs("About the key", [{ id: "value", title: "Value", element: value }, { id: "history", title: "History", element: past.element }], "value", (tab) => tab === "history" && past.load());
+  const choose = tabs("About the key", [{ id: "value", title: "Value", element: value }, { id: "history", title: "History", element: past.element }], tab === "history" ? tab : "value", (opened) => {
+    if (opened === "history") past.load();
+    if (bytes !== null) turned(opened);
+  });
   const title = bytes === null ? "New key" : show(bytes);
-  const newName = h("div", { class: "card-body" }, h("div", { class: "field" }, h("label", { for: "new-key" }, "Key"), keyField, h("p", { class: "muted small", id: "key-hint" }, "\\x00 stands for a byte, \\\\ for a backslash.")));
-  const element = card(title, {}, bytes === null ? newName : h("div", { class: "card-body" }, about), bytes === null ? value : [choose.element, value, past.element]);
+  const naming = h("div", { class: "card-body" }, h("div", { class: "field" }, h("label", { for: "new-key" }, "Key"), keyField, h("p", { class: "muted small", id: "key-hint" }, "\\x00 stands for a byte, \\\\ for a backslash.")));
+  const element = card(title, {}, bytes === null ? naming : h("div", { class: "card-body" }, about), bytes === null ? value : [choose.element, value, past.element]);
 
-  const dirty = () => !same(edit.get(), fromBase64(base.value));
+  const dirty = () => !edit.valid || !same(edit.get(), fromBase64(base.value));
 
   function refreshButtons() {
-    save.disabled = !edit.valid || (bytes !== null && !dirty());
+    save.disabled = writing || !edit.valid || (bytes !== null && !dirty());
+    overwrite.disabled = writing || !edit.valid;
+    keyField.readOnly = writing;
     discard.disabled = !dirty();
-    remove.disabled = base === NONE;
+    remove.disabled = writing || base.mod_revision === "0";
   }
 
   function describe(kv) {
     about.replaceChildren(
       ...facts([
-        ["Changed at revision", kv.mod_revision === "0" ? "not there" : count(Number(kv.mod_revision))],
+        ["Changed at revision", !known ? "unknown" : kv.mod_revision === "0" ? "not there" : count(Number(kv.mod_revision))],
         ["Created at revision", kv.create_revision ? count(Number(kv.create_revision)) : NOTHING],
         ["Version", kv.version === "0" ? NOTHING : count(Number(kv.version))],
         ["Lease", leaseLink(kv.lease ? BigInt.asUintN(64, BigInt(kv.lease)).toString(16) : "")],
@@ -78,14 +94,14 @@ export function keyPanel(bytes, { written }) {
         arrived(present.kvs?.[0] ?? NONE);
         const create = { key: encoded, start_revision: String(Number(present.header.revision) + 1) };
         for await (const response of stream("/v3/watch", { create_request: create }, watching.signal)) {
-          if (response.canceled) throw new ApiError(2, response.cancel_reason ?? "the watch was cancelled");
+          if (response.canceled) break;
           for (const event of response.events ?? []) arrived(event.type === "DELETE" ? NONE : event.kv, event.kv.mod_revision);
         }
       } catch (error) {
         if (closed) return;
-        if (error instanceof ApiError && error.code === 7) {
-          const notice = h("p", { class: "notice bad", role: "alert" }, icon("bad"), "You may not read this key.");
-          element.replaceChildren(element.firstChild, h("div", { class: "card-body" }, notice));
+        if (error.denied) {
+          element.replaceChildren(element.firstChild, h("div", { class: "card-body", role: "alert" }, notice("info", "You may not read this key.")));
+          base = { ...NONE, value: toBase64(edit.get()) };
           return;
         }
       }
@@ -97,10 +113,12 @@ export function keyPanel(bytes, { written }) {
   function arrived(kv, revision = kv.mod_revision) {
     const changed = newest !== kv && newest.mod_revision !== kv.mod_revision;
     const edited = dirty();
+    known = true;
+    form.hidden = false;
     newest = { value: "", version: "0", ...kv };
     describe(newest);
     if (!edited) take(newest);
-    else if (changed && base.mod_revision !== newest.mod_revision) warn(revision);
+    else if (changed && base.mod_revision !== newest.mod_revision && !writing) warn(revision);
     if (changed) past.changed();
   }
 
@@ -112,20 +130,27 @@ export function keyPanel(bytes, { written }) {
 
   // --- changing -----------------------------------------------------------------------------------------------------
 
+  /** Writes what the form shows now. */
   async function put(expected) {
     const key = encoded ?? toBase64(parse(keyField.value));
-    const there = expected !== "0" && expected !== 0;
+    const there = expected !== "0";
     const set = { key, value: toBase64(edit.get()), ...(there ? { ignore_lease: true } : {}) };
     await swap(key, expected, { request_put: set }, (revision) => {
       announce(`Saved at revision ${revision}.`);
-      if (bytes !== null) take({ ...newest, value: set.value, mod_revision: String(revision), version: String(Number(base.version) + 1), create_revision: there ? newest.create_revision : String(revision) });
+      base = { ...newest, value: set.value, mod_revision: String(revision), version: String(there ? Number(newest.version) + 1 : 1), create_revision: there ? newest.create_revision : String(revision) };
+      if (Number(newest.mod_revision) < revision) newest = base;
+      newName = keyField.value;
+      if (!dirty()) take(newest);
       written(fromBase64(key));
     });
   }
 
   async function erase() {
     const expected = base.mod_revision;
-    if (!(await confirmed(`Delete ${show(bytes)}?`, `It is deleted only if it has not changed since revision ${count(Number(expected))}.`, "Delete"))) return;
+    if (await confirmed(`Delete ${show(bytes)}?`, `It is deleted only if it has not changed since revision ${count(Number(expected))}.`, "Delete")) await eraseAt(expected);
+  }
+
+  async function eraseAt(expected) {
     await swap(encoded, expected, { request_delete_range: { key: encoded } }, (revision) => {
       announce(`Deleted at revision ${revision}.`);
       take(NONE);
@@ -136,55 +161,51 @@ export function keyPanel(bytes, { written }) {
   /** Applies a change if the key still has the expected revision. Otherwise shows the present value. */
   async function swap(key, expected, operation, done) {
     problem.replaceChildren();
-    save.disabled = remove.disabled = true;
-    try {
-      const compare = [{ key, target: "MOD", result: "EQUAL", mod_revision: String(expected) }];
-      const response = await write("/v3/kv/txn", { compare, success: [operation], failure: [{ request_range: { key } }] });
-      if (response.succeeded) {
-        conflict.replaceChildren();
-        done(Number(response.header.revision));
-      } else {
-        clash(key, expected, operation, response.responses?.[0]?.response_range?.kvs?.[0] ?? NONE, done);
-      }
-    } catch (error) {
-      const words = error instanceof ApiError ? (error.code === 7 ? "You may not write this key." : error.message) : "The node does not respond. The change may or may not have been applied.";
-      problem.replaceChildren(h("p", { class: "notice bad" }, icon("bad"), words));
-    } finally {
-      refreshButtons();
-    }
+    writing = true;
+    refreshButtons();
+    const compare = [{ key, target: "MOD", result: "EQUAL", mod_revision: expected }];
+    const response = await write("/v3/kv/txn", { compare, success: [operation], failure: [{ request_range: { key } }] }).catch(failed);
+    writing = false;
+    refreshButtons();
+    if (closed || !response) return;
+    conflict.replaceChildren();
+    if (response.succeeded) done(Number(response.header.revision));
+    else clash(expected, operation, response.responses?.[0]?.response_range?.kvs?.[0] ?? NONE);
+    refreshButtons();
   }
 
-  function clash(key, expected, operation, theirs, done) {
+  function failed(error) {
+    const outcome = error.rejected ? "Nothing was written." : "The change may or may not have been applied.";
+    problem.replaceChildren(notice("bad", `${outcome} ${error.denied ? "You may not write this key." : explain(error)}`));
+  }
+
+  function clash(expected, operation, theirs) {
     const gone = theirs.mod_revision === "0";
     const happened = expected === "0" ? "exists already, since" : "was changed at";
     const words = gone ? `Nothing was written. The key was deleted after revision ${count(Number(expected))}.` : `Nothing was written. The key ${happened} revision ${count(Number(theirs.mod_revision))}${expected === "0" ? "" : `, and you have edited revision ${count(Number(expected))}`}.`;
-    newest = { value: "", version: "0", ...theirs };
-    const bytesNow = fromBase64(theirs.value);
-    const over = operation.request_put ? "Overwrite it" : "Delete it anyway";
-    const again = () => {
-      const retry = operation.request_put ? { request_put: { ...operation.request_put, ignore_lease: !gone } } : operation;
-      swap(key, theirs.mod_revision, retry, done);
-    };
+    newest = refused = { value: "", version: "0", ...theirs };
+    const again = operation.request_put ? overwrite : h("button", { class: "button danger", type: "button", onclick: () => eraseAt(theirs.mod_revision) }, "Delete it anyway");
     conflict.replaceChildren(
       h(
         "div",
         { class: "notice bad conflict" },
         icon("bad"),
-        h("div", { class: "grow" }, h("b", {}, "Conflict"), h("span", {}, words), !gone && h("pre", { class: "value", tabindex: "0", "aria-label": "The value now" }, isPlain(bytesNow) ? textOf(bytesNow).slice(0, 4096) : show(bytesNow.slice(0, 1024)))),
-        h("div", { class: "buttons" }, bytes !== null && h("button", { class: "button", type: "button", onclick: () => take(newest) }, gone ? "Accept" : "Use this value"), h("button", { class: "button danger", type: "button", onclick: again }, over)),
+        h("div", { class: "grow" }, h("b", {}, "Conflict"), h("span", {}, words), !gone && h("pre", { class: "value", tabindex: "0", "aria-label": "The value now" }, preview(fromBase64(theirs.value), 4096))),
+        h("div", { class: "buttons" }, bytes !== null && h("button", { class: "button", type: "button", onclick: () => take(newest) }, gone ? "Accept" : "Use this value"), again),
       ),
     );
-    conflict.querySelector("button").focus();
+    (bytes === null ? keyField : conflict.querySelector("button")).focus();
   }
 
   describe(NONE);
-  edit.set(new Uint8Array());
+  base = newest = draft?.base ?? NONE;
+  edit.set(draft?.value ?? new Uint8Array());
   refreshButtons();
   if (bytes !== null) watchKey();
   return {
     element,
     focus: () => (bytes === null ? keyField.focus() : null),
-    prefill: (text) => (keyField.value = text),
+    draft: () => (dirty() || keyField.value !== newName ? { isNew: bytes === null, name: keyField.value, base, value: edit.get() } : null),
     close() {
       closed = true;
       watching.abort();
@@ -210,7 +231,7 @@ function history(encoded, use) {
       { title: "", sign: (one) => one.revision, cell: again },
     ],
   });
-  const further = h("button", { class: "button", type: "button", onclick: () => load(versions.at(-1)?.revision) }, "Show older versions");
+  const further = h("button", { class: "button", type: "button", hidden: true, onclick: () => load(versions.at(-1)?.revision) }, "Show older versions");
   const end = h("p", { class: "muted small" });
   const element = h("div", {}, rows.element, h("div", { class: "card-body" }, further, end));
 
@@ -222,7 +243,8 @@ function history(encoded, use) {
   async function load(before = "") {
     if (encoded === null) return;
     loaded = true;
-    const response = await query("history", { key: toUrl(fromBase64(encoded)), before, limit: 50 });
+    const response = await query("history", { key: toUrl(fromBase64(encoded)), before, limit: 50 }).catch((error) => setText(end, `The history is unknown. ${explain(error)}`));
+    if (!response) return;
     versions = before ? [...versions, ...response.versions] : response.versions;
     rows.update(versions);
     further.hidden = !response.more;
@@ -235,7 +257,6 @@ function history(encoded, use) {
 function shown(one) {
   if (one.deleted) return h("span", { class: "tag warn" }, "deleted");
   const bytes = fromBase64(one.value);
-  const text = isPlain(bytes) ? textOf(bytes) : show(bytes);
-  if (text.length <= 80) return name(text || "empty", text ? "mono" : "muted");
-  return h("details", {}, h("summary", { class: "mono" }, `${text.slice(0, 80)}…`), h("pre", { class: "value" }, text));
+  if (one.size <= 80) return name(preview(bytes, 80) || "empty", one.size ? "mono" : "muted");
+  return h("details", {}, h("summary", { class: "mono" }, preview(bytes, 80, one.size)), h("pre", { class: "value" }, preview(bytes, Infinity, one.size)));
 }

@@ -1,117 +1,149 @@
 // Keys: a tree, a panel for one key, and a log of changes below a prefix.
 
-import { ApiError, stream } from "../api.js";
-import { fromBase64, isPlain, parse, prefixEnd, show, textOf, toBase64, toUrl } from "../bytes.js";
-import { card, empty, h, icon, setText } from "../dom.js";
+import { query, stream } from "../api.js";
+import { fromBase64, parse, prefixEnd, preview, same, show, toBase64, toUrl } from "../bytes.js";
+import { card, empty, h, setText } from "../dom.js";
+import { ApiError, explain, notice } from "../errors.js";
 import { count, moment, plural } from "../format.js";
+import { address } from "../navigation.js";
 import { table } from "../table.js";
 import { keyPanel } from "./key.js";
 import { keyLink } from "./leases.js";
-import { reveal, tree } from "./tree.js";
+import { crumbs, ownPrefixes, permissionsOf, prefixWith } from "./prefixes.js";
+import { tree } from "./tree.js";
 
-const REFRESH_MS = 1000;
 const KEPT = 200;
-
-function crumbs(prefix, go) {
-  const parts = [];
-  for (let at = 0; at < prefix.length; at += 1) if (prefix[at] === 47 || at === prefix.length - 1) parts.push(prefix.subarray(0, at + 1));
-  const link = (bytes, text, here) => h("a", { href: `#/keys?${new URLSearchParams({ prefix: toUrl(bytes) })}`, "aria-current": here ? "location" : null }, text);
-  const steps = parts.map((part, at) => link(part, show(part.subarray(parts[at - 1]?.length ?? 0)), at === parts.length - 1));
-  return h("nav", { class: "crumbs", "aria-label": "Prefix" }, link(new Uint8Array(), "all keys", !parts.length), parts.length ? " › " : "", steps);
-}
 
 export const keys = {
   title: "Keys",
 
-  open(content, parameters, { session, go }) {
-    let key = parameters.key ? fromBase64(parameters.key) : null;
-    const prefix = fromBase64(parameters.prefix ?? "");
+  open(content, parameters, { go, mayLeave, draft }) {
+    const prefix = fromBase64(parameters.prefix);
+    const keyOf = (given) => (given.key ? fromBase64(given.key) : null);
+    const addressOf = (bytes) => address("keys", { prefix: parameters.prefix, key: toUrl(bytes) });
+    let key = keyOf(parameters);
     let panel = null;
-    let revision = 0;
-    let timer = 0;
-    if (key) reveal(key, prefix);
+    let session = null;
+    let root = null; // of the tree; null: the user must choose one of their prefixes
+    let branches = null;
+    let revision = 0; // that the tree shows; Infinity: it is loading, or denied
 
+    const path = h("div", {}, crumbs("keys", prefix));
+    const own = h("div", {});
     const refusal = h("div", { role: "alert" });
-    const branches = tree(prefix, { choose, chosen: () => (key ? toUrl(key) : null), refused, loaded: showTotal });
+    const region = h("div", { class: "tree", role: "region", "aria-label": "Tree of keys", tabindex: "0", hidden: true });
     const nothing = empty("keys", "No keys here", "There are no keys with this prefix.");
-    nothing.hidden = true;
     const total = h("span", { class: "note" });
-    const goTo = h("input", { type: "text", class: "mono", id: "go-to", placeholder: "jobs/", spellcheck: "false", autocomplete: "off" });
-    const form = h("form", { class: "field", onsubmit: jump }, h("label", { for: "go-to" }, "Go to a prefix"), h("div", { class: "go" }, goTo, h("button", { class: "button", type: "submit" }, "Go")));
-    const fresh = h("button", { class: "button", type: "button", onclick: () => showPanel(null, true) }, "New key");
+    const fresh = h("button", { class: "button", type: "button", onclick: async () => (await mayLeave()) && showPanel(null, true) }, "New key");
     const place = h("div", {});
-    const log = changes(prefix);
-    content.append(
-      h(
-        "div",
-        { class: "browser" },
-        card("Tree", { note: total, right: fresh }, h("div", { class: "card-body" }, crumbs(prefix), form, refusal), h("div", { class: "tree", role: "region", "aria-label": "Tree of keys", tabindex: "0" }, branches.element, nothing)),
-        place,
-      ),
-      log.element,
-    );
-    showPanel(key);
+    const log = changes(() => root ?? prefix);
+    content.append(h("div", { class: "browser" }, card("Tree", { note: total, right: fresh }, h("div", { class: "card-body" }, path, search(go), own, refusal), region), place), log.element);
+    showPanel(draft?.isNew ? null : key, draft?.isNew, draft);
 
-    function jump(event) {
-      event.preventDefault();
-      go("keys", { prefix: toUrl(parse(goTo.value)) });
-    }
-
-    function choose(bytes) {
-      key = bytes;
-      go("keys", { prefix: parameters.prefix, key: toUrl(bytes) }, true);
-      branches.mark();
-      showPanel(bytes);
-    }
-
-    function showPanel(bytes, isNew = false) {
+    function showPanel(bytes, isNew = false, continued = null) {
       panel?.close();
       panel = null;
       if (bytes === null && !isNew) {
         place.replaceChildren(card("Key", {}, empty("keys", "No key selected", "Select a key in the tree to see its value, history and changes.")));
         return;
       }
-      panel = keyPanel(bytes, { written });
+      const turned = (tab) => go("keys", { ...parameters, tab: tab === "value" ? "" : tab }, true);
+      panel = keyPanel(bytes, { newName: isNew ? show(root ?? prefix) : "", tab: parameters.tab, draft: continued, written: isNew ? created : refresh, turned });
       place.replaceChildren(panel.element);
-      if (isNew) panel.prefill(show(prefix));
-      if (isNew) panel.focus();
+      if (session) scrollToPanel();
+      panel.focus();
     }
 
-    function written(bytes) {
-      branches.refresh();
-      if (key === null || toUrl(key) !== toUrl(bytes)) choose(bytes);
+    /** On a narrow screen, the panel is below the tree. */
+    function scrollToPanel() {
+      const below = panel !== null && place.offsetTop > region.offsetTop;
+      place.classList.toggle("scrolled-to", below);
+      if (below) place.scrollIntoView();
     }
 
-    function refused(error) {
-      const denied = error instanceof ApiError && error.code === 7;
-      const ranges = denied ? (session.readable ?? []) : [];
-      const ways = ranges.map((range) => h("li", {}, rangeLink(range)));
-      refusal.replaceChildren(
-        h("div", { class: "notice bad" }, icon("bad"), h("div", { class: "grow" }, denied ? `${session.user} may not read all keys here.` : error.message, ways.length ? ["You may read:", h("ul", {}, ways)] : null)),
-      );
+    function choose(bytes) {
+      go("keys", { prefix: parameters.prefix, key: toUrl(bytes) });
     }
 
-    async function refresh() {
-      timer = 0;
-      await branches.refresh();
+    async function reopen(bytes) {
+      if (key === null || !same(key, bytes)) choose(bytes);
+      else if (await mayLeave()) showPanel(key);
     }
 
-    function showTotal({ count: here, revision: at }) {
-      revision = at;
+    function created(bytes) {
+      refresh();
+      reopen(bytes);
+    }
+
+    function rootNow() {
+      if (prefix.length || session.reads_all) return prefix;
+      return key && prefixWith(session, key);
+    }
+
+    function showTree() {
+      root = rootNow();
+      path.replaceChildren(crumbs("keys", root ?? prefix));
       refusal.replaceChildren();
-      setText(total, plural(here, "key"));
-      nothing.hidden = here > 0;
+      setText(total, "");
+      region.hidden = nothing.hidden = true;
+      log.element.hidden = root === null;
+      const planted = (branches = root && tree(root, { addressOf, choose: reopen, chosen: () => key, loaded: (response) => planted === branches && loaded(response), failed: (error) => planted === branches && failed(error) }));
+      region.replaceChildren(...(branches ? [branches.element, nothing] : []));
+      reveal();
+    }
+
+    async function reveal() {
+      const first = region.hidden;
+      revision = Infinity;
+      await branches?.reveal();
+      if (first) scrollToPanel();
+    }
+
+    function refresh() {
+      revision = Infinity;
+      branches?.refresh();
+    }
+
+    function loaded(response) {
+      revision = response.revision;
+      refusal.replaceChildren();
+      setText(total, plural(response.count, "key"));
+      region.hidden = false;
+      nothing.hidden = response.count > 0;
+    }
+
+    function failed(error) {
+      revision = error.denied ? Infinity : 0;
+      setText(total, "");
+      region.hidden ||= Boolean(error.denied);
+      if (error.denied) refusal.replaceChildren(notice("info", `${session.user} may not read all keys here.`));
+      else if (error instanceof ApiError) refusal.replaceChildren(notice("bad", explain(error)));
     }
 
     return {
       topic: "session",
-      parameters: {},
-      update() {},
-      nodeStatus(nodeStatus) {
-        if (revision && nodeStatus.revision > revision && !timer) timer = setTimeout(refresh, REFRESH_MS);
+      update(response) {
+        const before = session && permissionsOf(session);
+        session = response;
+        if (before !== permissionsOf(session)) {
+          own.replaceChildren(...ownPrefixes("keys", session));
+          showTree();
+        } else if (session.revision > revision) {
+          refresh();
+        }
       },
+      move(to) {
+        if (session === null || to.prefix !== parameters.prefix) return false;
+        key = keyOf(to);
+        parameters = to;
+        const wanted = rootNow();
+        if (root && wanted && same(root, wanted)) reveal();
+        else showTree();
+        showPanel(key);
+        return true;
+      },
+      draft: () => panel?.draft(),
       close() {
-        clearTimeout(timer);
         panel?.close();
         log.close();
       },
@@ -119,15 +151,37 @@ export const keys = {
   },
 };
 
-function rangeLink({ key, range_end: end }) {
-  const bytes = fromBase64(key);
-  if (!end) return keyLink(key);
-  return h("a", { class: "mono name", href: `#/keys?${new URLSearchParams({ prefix: toUrl(bytes) })}` }, `${show(bytes)}…`);
+/** A field that opens a folder or a key, or lists the keys whose names contain its text. */
+function search(go) {
+  const field = h("input", { type: "text", class: "mono", id: "go-to", placeholder: "jobs/", spellcheck: "false", autocomplete: "off", oninput: () => results.replaceChildren() });
+  const results = h("div", { class: "found", "aria-live": "polite" });
+
+  async function submit(event) {
+    event.preventDefault();
+    const text = field.value;
+    const part = parse(text);
+    if (!part.length) return go("keys");
+    try {
+      const { keys: names, more } = await query("find", { part: toUrl(part) });
+      if (field.value !== text || !field.isConnected) return;
+      const begins = names.some((one) => same(fromBase64(one).subarray(0, part.length), part));
+      results.replaceChildren();
+      if (part.at(-1) === 47 && (begins || more || !names.length)) return go("keys", { prefix: toUrl(part) });
+      if (names[0] === toBase64(part)) return go("keys", { key: toUrl(part) });
+      const found = more ? `The first ${names.length} keys whose names contain this.` : `${plural(names.length, "key name contains", "key names contain")} this.`;
+      const browse = begins && h("a", { href: address("keys", { prefix: toUrl(part) }) }, "Open it as a prefix");
+      results.append(h("p", { class: "muted" }, `${found} `, browse), h("ul", {}, names.map((one) => h("li", {}, keyLink(one)))));
+    } catch (error) {
+      results.replaceChildren(notice("bad", explain(error)));
+    }
+  }
+
+  return h("form", { class: "field", onsubmit: submit }, h("label", { for: "go-to" }, "Go to a prefix or a key"), h("div", { class: "go" }, field, h("button", { class: "button", type: "submit" }, "Go")), results);
 }
 
 // --- live changes -----------------------------------------------------------------------------------------------------
 
-function changes(prefix) {
+function changes(prefixNow) {
   let running = null;
   let rows = [];
   let seen = 0;
@@ -165,19 +219,21 @@ function changes(prefix) {
 
   async function watch() {
     const here = new AbortController();
+    const prefix = prefixNow();
     running = here;
     seen = 0;
+    rows = [];
     problem.replaceChildren();
     setText(note, `below ${show(prefix) || "all keys"}`);
     try {
       const create = { key: toBase64(prefix.length ? prefix : Uint8Array.of(0)), range_end: toBase64(prefixEnd(prefix)) };
       for await (const response of stream("/v3/watch", { create_request: create }, here.signal)) {
-        if (response.canceled) throw new ApiError(7, response.cancel_reason || "the watch was cancelled");
+        if (response.canceled) throw new ApiError(2, response.cancel_reason || "the watch was cancelled");
         take(response.events ?? []);
       }
     } catch (error) {
       if (here.signal.aborted) return;
-      problem.replaceChildren(h("p", { class: "notice bad" }, icon("bad"), error instanceof ApiError ? error.message : "The node no longer responds."));
+      problem.replaceChildren(notice("bad", `The watch has ended. ${explain(error)}`));
     }
     if (running === here) turn();
   }
@@ -185,11 +241,11 @@ function changes(prefix) {
   /** Updates rows at most four times a second and keeps only the last ones, because a prefix may have many changes. */
   function take(events) {
     const at = Date.now() / 1000;
+    seen += Math.max(0, events.length - KEPT);
     for (const event of events.slice(-KEPT)) {
-      const bytes = fromBase64(event.kv.value).slice(0, 120);
       const kind = event.type === "DELETE" ? "deleted" : event.kv.version === "1" ? "created" : "changed";
       seen += 1;
-      rows.unshift({ number: seen, at, revision: Number(event.kv.mod_revision), kind, key: event.kv.key, value: kind === "deleted" ? "" : isPlain(bytes) ? textOf(bytes) : show(bytes) });
+      rows.unshift({ number: seen, at, revision: Number(event.kv.mod_revision), kind, key: event.kv.key, value: preview(fromBase64(event.kv.value), 120) });
     }
     rows = rows.slice(0, KEPT);
     drawing ||= setTimeout(() => {

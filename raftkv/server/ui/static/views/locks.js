@@ -1,6 +1,6 @@
 // The recipes that are in use, with their clients and items.
 
-import { fromBase64, isPlain, show, textOf, toUrl } from "../bytes.js";
+import { fromBase64, preview, show, toUrl } from "../bytes.js";
 import { card, empty, figures, h, name, setText, tag } from "../dom.js";
 import { NOTHING, count, plural, span } from "../format.js";
 import { list } from "../list.js";
@@ -14,7 +14,7 @@ function title(encoded) {
 function valueOf(entry) {
   if (entry.value === null) return h("span", { class: "muted" }, "(not read)");
   const bytes = fromBase64(entry.value);
-  return bytes.length ? name(isPlain(bytes) ? textOf(bytes) : show(bytes)) : h("span", { class: "muted" }, NOTHING);
+  return bytes.length ? name(preview(bytes, Infinity, entry.size)) : h("span", { class: "muted" }, NOTHING);
 }
 
 function processOf(entry) {
@@ -71,7 +71,7 @@ const KINDS = {
   semaphore: { ...LOCK, value: "Label", slots: true, figures: (one) => [["Held by", plural(one.held, "client")], ["Slots", one.slots], ["Waiting", count(one.waiting)]] },
   party: { clients: "Members", value: "Data", figures: (one) => [["Members", count(one.held)]] },
   "double barrier": { clients: "Clients", figures: (one) => [["Inside", count(one.held)], ["Waiting", count(one.waiting)]] },
-  queue: { clients: "Workers", figures: (one) => [["Items", count(one.items)], ["Claimed", count(one.claims)], ["Dead letters", count(one.dead)], ["Idle workers", count(one.waiting)]] },
+  queue: { clients: "Workers", figures: (one) => [["Items", count(one.items)], ["Claimed", count(one.claims)], ["Dead letters", count(one.dead)], ["Idle workers", count(one.waiting)], ["Oldest item", span(one.oldest)]] },
 };
 
 /** A card with a table of the first rows of something. */
@@ -107,10 +107,14 @@ function clientSection(kind) {
 
 function itemSection(heading, { dead }) {
   const columns = [
-    { title: "Id", head: true, kind: "wrap", sign: (item) => item.id, cell: (item) => keyLink(item.key, item.id) },
+    { title: "Item", head: true, kind: "wrap", sign: (item) => item.name, cell: (item) => keyLink(item.key, item.name) },
+    { title: "Id", kind: "wrap", cell: (item) => item.id ?? NOTHING },
     { title: "Value", kind: "wrap", sign: (item) => String(item.value), cell: valueOf },
     { title: "Priority", kind: "number", cell: (item) => count(item.priority) },
+    { title: "Age", kind: "number", cell: (item) => span(item.age) },
     { title: "Attempts", kind: "number", cell: (item) => count(item.attempts) },
+    dead && { title: "Failed", kind: "number", cell: (item) => (item.failed === null ? NOTHING : `${span(item.failed)} ago`) },
+    dead && { title: "Worker", kind: "wrap", cell: (item) => item.worker ?? NOTHING },
     dead && { title: "Last error", kind: "wrap", sign: (item) => String(item.error), cell: (item) => (item.error ? name(item.error) : NOTHING) },
     !dead && { title: "State", sign: (item) => item.state, cell: (item) => tag(item.state, { claimed: "good", "retry later": "warn" }[item.state]) },
     !dead && { title: "Claimed by", kind: "wrap", sign: (item) => JSON.stringify(item.process ?? null), cell: processOf },
@@ -151,7 +155,7 @@ export const lock = {
         about.replaceChildren(figures([["Kind", found.kind], ...kind.figures(found)]));
         clients.update(found.entries.map((entry, at) => ({ ...entry, at: at + 1 })), found.size);
         const workers = new Map(found.entries.map((entry) => [show(fromBase64(entry.value)), entry.process]));
-        const queue = found.queue.map((item) => ({ ...item, process: workers.get(item.id) }));
+        const queue = found.queue.map((item) => ({ ...item, process: workers.get(item.name) }));
         items.update(queue.filter((item) => item.state !== "dead"), found.items);
         dead.update(queue.filter((item) => item.state === "dead"), found.dead);
       },

@@ -1,91 +1,86 @@
 // Keys as a tree of folders, loaded in pages. Open folders stay open when the user returns to the view.
 
 import { query } from "../api.js";
-import { fromBase64, show, toUrl } from "../bytes.js";
+import { fromBase64, same, show, toUrl } from "../bytes.js";
 import { h, icon, name, setText } from "../dom.js";
 import { count, size } from "../format.js";
 
 const PAGE = 100;
-const MOST_REFRESHED = 400;
 const opened = new Set();
 
-/** Opens all folders that contain a key. */
-export function reveal(key, root) {
-  for (let at = root.length; at < key.length; at += 1) if (key[at] === 47) opened.add(toUrl(key.subarray(0, at + 1)));
+/**
+ * Creates a tree below a prefix. It is empty until `reveal` or `refresh`.
+ *
+ * hooks: chosen() returns the selected key or null, addressOf(bytes) that of a key, choose(bytes) selects one. After a refresh, it
+ * calls loaded(response) for the prefix, or failed(error).
+ */
+export function tree(prefix, hooks) {
+  const root = folder(prefix, hooks);
+
+  async function refresh() {
+    await root.refresh().then(hooks.loaded, hooks.failed);
+  }
+
+  /** Opens all folders that contain the selected key, and scrolls to it. */
+  async function reveal() {
+    const key = hooks.chosen() ?? [];
+    for (let at = prefix.length; at < key.length; at += 1) if (key[at] === 47) opened.add(toUrl(key.subarray(0, at + 1)));
+    root.list.querySelector("[aria-current]")?.removeAttribute("aria-current");
+    await refresh();
+    const [row, box] = [root.list.querySelector("[aria-current]"), root.list.parentElement];
+    if (!row || !box) return;
+    const above = row.getBoundingClientRect().top - box.getBoundingClientRect().top;
+    if (above < 0 || above + row.offsetHeight > box.clientHeight) box.scrollTop += above - box.clientHeight / 2;
+  }
+
+  return { element: root.list, refresh, reveal };
 }
 
-/** Creates a tree below a prefix. Calls `choose(bytes)` when a key is selected, and `loaded(response)` after each response. */
-export function tree(prefix, { choose, chosen, refused, loaded }) {
-  const root = folder(prefix, { choose, chosen, refused }, loaded);
-  root.load();
-  return { element: root.list, refresh: root.refresh, mark: root.mark };
-}
-
-function folder(prefix, hooks, loaded = () => {}) {
+function folder(prefix, hooks) {
   const list = h("ul", {});
-  const more = h("li", {}, h("button", { class: "button quiet", type: "button", onclick: () => load() }, "Show more"));
+  const more = h("li", {}, h("button", { class: "button quiet", type: "button", onclick: showMore }, "Show more"));
   const known = new Map();
-  const self = { list, load, refresh, mark };
-  let rows = [];
-  let busy = false;
-  let left = false;
+  let wanted = PAGE;
+  let last = Promise.resolve();
 
-  async function page(after) {
-    return query("keys", { prefix: toUrl(prefix), after, limit: PAGE });
+  function showMore() {
+    wanted += PAGE;
+    refresh().catch(hooks.failed);
+  }
+
+  /** Loads as many rows as the user has asked for, and the open folders among them. Returns the first response. */
+  function refresh() {
+    last = last.then(load, load);
+    return last;
   }
 
   async function load() {
-    await work(async () => {
-      const response = await page(rows.length ? toUrl(fromBase64(rows.at(-1).key)) : "");
-      rows = [...rows, ...response.rows];
-      take(response);
-    });
-  }
-
-  /** Reloads the open folders, up to a limit. */
-  async function refresh() {
-    await work(async () => {
-      const wanted = Math.min(Math.max(rows.length, PAGE), MOST_REFRESHED);
-      let fresh = [];
-      let response = null;
-      do {
-        response = await page(fresh.length ? toUrl(fromBase64(fresh.at(-1).key)) : "");
-        fresh = [...fresh, ...response.rows];
-      } while (response.more && fresh.length < wanted);
-      rows = fresh;
-      take(response);
-    });
-    for (const child of known.values()) if (child.inner && opened.has(child.id)) await child.inner.refresh();
-  }
-
-  async function work(act) {
-    if (busy) return;
-    busy = true;
-    try {
-      await act();
-    } catch (error) {
-      hooks.refused(error);
-    } finally {
-      busy = false;
+    const reveal = toUrl(hooks.chosen() ?? new Uint8Array());
+    const page = (rows) => query("keys", { prefix: toUrl(prefix), after: toUrl(fromBase64(rows.at(-1)?.key)), limit: wanted - rows.length, reveal });
+    const first = await page([]);
+    let { rows, more: left } = first;
+    while (left && rows.length < wanted) {
+      const response = await page(rows);
+      [rows, left] = [[...rows, ...response.rows], response.more];
     }
+    const far = left && first.revealed && !rows.some((row) => row.key === first.revealed.key);
+    take([...rows, left && more, far && first.revealed].filter(Boolean));
+    for (const child of [...known.values()]) await child.refresh?.();
+    return first;
   }
 
-  function take(response) {
-    left = response.more;
+  function take(rows) {
     const present = new Set(rows.map((row) => row.key));
     for (const [key, child] of known) {
       if (present.has(key)) continue;
       child.element.remove();
       known.delete(key);
     }
+    if (!rows.includes(more)) more.remove();
     rows.forEach((row, at) => {
-      const child = known.get(row.key) ?? add(row);
-      child.show(row);
-      if (list.children[at] !== child.element) list.insertBefore(child.element, list.children[at] ?? null);
+      const element = row === more ? more : (known.get(row.key) ?? add(row)).show(row);
+      if (list.children[at] !== element) list.insertBefore(element, list.children[at] ?? null);
     });
-    if (left) list.append(more);
-    else more.remove();
-    loaded(response);
   }
 
   function add(row) {
@@ -95,11 +90,7 @@ function folder(prefix, hooks, loaded = () => {}) {
     return child;
   }
 
-  function mark() {
-    for (const child of known.values()) child.mark();
-  }
-
-  return self;
+  return { list, refresh };
 }
 
 function label(bytes, prefix) {
@@ -111,7 +102,8 @@ function branch(bytes, prefix, hooks) {
   const aside = h("span", { class: "aside" });
   const inside = h("div", { id: `in-${id}`, hidden: true });
   const button = h("button", { class: "row", type: "button", "aria-expanded": "false", "aria-controls": `in-${id}`, onclick: turn, onkeydown: step }, icon("turn", "turn"), label(bytes, prefix), aside);
-  const self = { id, element: h("li", {}, button, inside), inner: null, show: (row) => setText(aside, count(row.count)), mark: () => self.inner?.mark() };
+  const element = h("li", {}, button, inside);
+  let inner = null;
 
   function turn() {
     set(button.getAttribute("aria-expanded") !== "true");
@@ -125,24 +117,35 @@ function branch(bytes, prefix, hooks) {
   }
 
   function set(open) {
-    button.setAttribute("aria-expanded", String(open));
-    inside.hidden = !open;
     if (open) opened.add(id);
     else opened.delete(id);
-    if (open && self.inner === null) {
-      self.inner = folder(bytes, hooks);
-      inside.append(self.inner.list);
-      self.inner.load();
-    }
+    refresh().catch(hooks.failed);
   }
 
-  if (opened.has(id)) set(true);
-  return self;
+  /** A closed folder keeps no rows, because nothing would update them. */
+  async function refresh() {
+    const open = opened.has(id);
+    button.setAttribute("aria-expanded", String(open));
+    inside.hidden = !open;
+    if (open !== (inner !== null)) {
+      inner = open ? folder(bytes, hooks) : null;
+      inside.replaceChildren(inner?.list ?? "");
+    }
+    await inner?.refresh();
+  }
+
+  function showRow(row) {
+    setText(aside, count(row.count));
+    return element;
+  }
+
+  return { element, show: showRow, refresh };
 }
 
 function leaf(bytes, prefix, hooks) {
   const aside = h("span", { class: "aside" });
-  const link = h("a", { class: "row", href: `#/keys?${new URLSearchParams({ key: toUrl(bytes) })}`, onclick: open }, h("span", { class: "turn" }), label(bytes, prefix), aside);
+  const link = h("a", { class: "row", href: hooks.addressOf(bytes), onclick: open }, h("span", { class: "turn" }), label(bytes, prefix), aside);
+  const element = h("li", {}, link);
 
   function open(event) {
     if (event.ctrlKey || event.metaKey || event.shiftKey || event.button) return;
@@ -150,11 +153,11 @@ function leaf(bytes, prefix, hooks) {
     hooks.choose(bytes);
   }
 
-  function mark() {
-    if (hooks.chosen() === toUrl(bytes)) link.setAttribute("aria-current", "true");
-    else link.removeAttribute("aria-current");
+  function showRow(row) {
+    setText(aside, size(row.size));
+    link.ariaCurrent = same(bytes, hooks.chosen() ?? []) ? "true" : null;
+    return element;
   }
 
-  mark();
-  return { element: h("li", {}, link), inner: null, show: (row) => setText(aside, size(row.size)), mark };
+  return { element, show: showRow };
 }
