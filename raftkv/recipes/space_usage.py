@@ -32,9 +32,7 @@ class SpaceUsage:
         if not self.entries:
             await self._add_range(read_page, prefix or ALL_KEYS, prefix_end(prefix))
         else:
-            with suppress(
-                PermissionDeniedError
-            ):  # a user may have rights to the directory, but not to the key of the same name
+            with suppress(PermissionDeniedError):  # a user may have rights to the directory, but not to the key of its name
                 await self._add_range(read_page, prefix, b"")
         self._trim()
 
