@@ -89,7 +89,9 @@ def complete(
             password, file = environment.get("RAFTKV_PASSWORD", "").strip("\r\n"), _text(environment, "PASSWORD_FILE")
         user, password = split_user(_text(environment, "USER"), password)
     if file and password:
-        raise ConfigError(f"both a password and the password file {file} are given: remove one, such as RAFTKV_PASSWORD")
+        raise ConfigError(
+            f"both a password and the password file {file} are given: remove one. A password may be in RAFTKV_PASSWORD, or after a colon in RAFTKV_USER"
+        )
     if file and not user:
         raise ConfigError(f"the password file {file} needs a user: give its name, for example as RAFTKV_USER")
     return Arguments(given, user or None, password, tls, os.path.abspath(_path(file)) if file else None)  # noqa: PTH100   # pathlib loads slowly

@@ -155,8 +155,10 @@ def test_a_revocation_includes_certificates_that_were_moved_away():
     assert revoked() == serials
 
 
-def test_without_a_complete_record_a_name_is_revoked_only_with_consent(capsys):
-    Path("pki/.issued").rename("lost")
+@pytest.mark.parametrize("unrecorded", ["pki/.issued", "pki/.issued/root"])
+def test_without_a_complete_record_a_name_is_revoked_only_with_consent(capsys, unrecorded):
+    Path(unrecorded).rename("lost")
+    assert cert("revoke root") == 2
     old = read("root")
     assert cert("renew ca") == cert("renew root --new-key") == cert("revoke") == 0
     assert cert("revoke root --old-keys") == 2

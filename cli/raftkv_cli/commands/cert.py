@@ -110,7 +110,7 @@ def renew(*, names: tuple[str, ...], folder: Path, valid_for: float | None, new_
     "--file", "copies", type=PathType(dir_okay=False), multiple=True, help="Revoke this certificate; may be repeated."
 )
 @click.option(
-    "--recorded-only", is_flag=True, help="For a CA of raftkv 0.9: accept that unrecorded certificates of NAME stay valid."
+    "--recorded-only", is_flag=True, help="Accept that certificates of NAME from raftkv 0.9 or other tools stay valid."
 )
 @_DIRECTORY
 def revoke(*, names: tuple[str, ...], old_keys: bool, recorded_only: bool, copies: tuple[Path, ...], folder: Path) -> None:
