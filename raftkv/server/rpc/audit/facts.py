@@ -105,7 +105,7 @@ def txn_changes(request: rpc.TxnRequest, response: rpc.TxnResponse | None) -> It
     for position, operation in enumerate(operations):
         result = response.responses[position] if response is not None and position < len(response.responses) else None
         if operation.HasField("request_put"):
-            yield "Put", put_facts(operation.request_put)
+            yield "Put", _put_facts(operation.request_put)
         elif operation.HasField("request_txn"):
             yield from txn_changes(operation.request_txn, None if result is None else result.response_txn)
         elif operation.HasField("request_delete_range"):
@@ -115,7 +115,7 @@ def txn_changes(request: rpc.TxnRequest, response: rpc.TxnResponse | None) -> It
                 yield "DeleteRange", {**target_of(operation.request_delete_range), "deleted": deleted}
 
 
-def put_facts(request: rpc.PutRequest) -> Facts:
+def _put_facts(request: rpc.PutRequest) -> Facts:
     """As `target_of`, but faster."""
     facts = text_fact("key", request.key)
     if lease := request.lease:

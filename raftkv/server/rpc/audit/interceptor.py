@@ -62,12 +62,14 @@ class _AuditedMethod:
         self._action = action_of(method.path)
         self._is_administrative = self._action in ADMINISTRATIVE
         self._records_all = audit.has_file and self._action in WRITES
+        self._is_put = self._action == "Put"
 
     def call(self, request: Any, call: Call) -> Any:
         if not self._records_all and not self._is_notable(request, call):
             return self._handler(request, call)
         outcome = self._handler(request, call)
-        pending = _PendingChange(self, request, call)
+        fields = self._audit.put_fields(call, request) if self._is_put else ""
+        pending = _PendingChange(self, fields or request, call)
         if type(outcome) is Reply:
             outcome.add_done_callback(pending.forward)
             return pending.response
@@ -85,8 +87,8 @@ class _AuditedMethod:
 
     def succeeded(self, request: Any, call: Call, response: Any) -> None:
         revision = self._replica.store.revision
-        if self._action == "Put" and response == self._replica.encoded_header(revision):  # the usual response needs no parser
-            self._audit.put(call, request, revision)
+        if isinstance(request, str) and response == self._replica.encoded_header(revision):  # the usual one needs no parser
+            self._audit.put(request, revision)
             return
         if isinstance(response, list):
             response = response[-1]  # the header is in the last piece, and the others may have many megabytes
@@ -99,6 +101,8 @@ class _AuditedMethod:
             self._record(request, call, None, 0, UNKNOWN)
 
     def _record(self, request: Any, call: Call, response: Any, revision: int, outcome: str) -> None:
+        if isinstance(request, str):
+            request = rpc.PutRequest.FromString(call.body)
         is_forced = FORCED_HAND_OVER in call.metadata
         for action, facts in self._changes(request, response):
             if action != "DeleteRange":
@@ -126,7 +130,10 @@ class _AuditedMethod:
 
 
 class _PendingChange:
-    """Records the result of a handler. A client that leaves cancels `response`, but not the proposal behind it."""
+    """Records the result of a handler. A client that leaves cancels `response`, but not the proposal behind it.
+
+    Of a usual put it keeps only the `put_fields`, because a request that is freed later costs cache misses.
+    """
 
     __slots__ = ("_call", "_method", "_request", "response")
 

@@ -21,7 +21,7 @@ from google.protobuf.message import DecodeError, Message
 from raftkv.errors import NoPasswordUserError, NotAllowedError, RequestError
 from raftkv.pb import rpc
 from raftkv.server.replica.replica import Replica
-from raftkv.server.rpc.audit.facts import MAX_TEXT, Facts, printable, put_facts, target_of
+from raftkv.server.rpc.audit.facts import MAX_TEXT, Facts, printable, target_of
 from raftkv.server.rpc.audit.file import AuditFile
 from raftkv.server.rpc.method import Call, RpcMethod
 
@@ -59,6 +59,9 @@ class AuditLog:
         self._window: TimerHandle | None = None
         self._last_start = (-1, "")
         """The millisecond of the last line, and how that line begins."""
+        self._put_user = self._put_start = ""
+        self._put_address = "none yet"
+        """The last caller of a put, and its part of the line."""
         self._file = None if path is None else AuditFile(path, self._gap_line)
         self.has_file = path is not None
 
@@ -86,16 +89,21 @@ class AuditLog:
         if notable and self._admits(action, outcome, user, call.peer):
             _log(action, outcome, user, call.peer, facts, revision=revision)
 
-    def put(self, call: Call, request: rpc.PutRequest, revision: int) -> None:
-        """As `changed`, but faster for the usual put."""
+    def put_fields(self, call: Call, request: rpc.PutRequest) -> str:
+        """Returns the middle of the line of a usual put, for `put`; empty for any other put."""
         key = request.key
-        if self._file is None or request.lease or len(key) > MAX_TEXT or not key.isascii():
-            self.changed(call, "Put", put_facts(request), revision, notable=False)
-            return
-        self._file.append(
-            f'{self._line_start()},"action":"Put","outcome":"ok","user":{quoted(_user(call))},"address":"{call.peer}",'
-            f'"key":{quoted(key.decode())},"revision":{revision}}}\n'
-        )
+        if request.lease or len(key) > MAX_TEXT or not key.isascii():
+            return ""
+        user = _user(call)
+        if user != self._put_user or call.peer != self._put_address:
+            self._put_user, self._put_address = user, call.peer
+            self._put_start = f',"action":"Put","outcome":"ok","user":{quoted(user)},"address":"{call.peer}","key":'
+        return self._put_start + quoted(key.decode())
+
+    def put(self, fields: str, revision: int) -> None:
+        """As `changed`, but faster."""
+        if self._file is not None:
+            self._file.append(f'{self._line_start()}{fields},"revision":{revision}}}\n')
 
     def failed(self, call: Call, error: RequestError, request: Message | None = None) -> None:
         """Records the error if it is a denial. `request`: the one of a stream that was denied."""
