@@ -1,8 +1,10 @@
 """The cluster of `cluster_in_memory` with keys: the real store behind it, so recipes work through a real client."""
 
+from raftkv.client.admin_methods import QUOTA_LIST
 from raftkv.client.transport.channel import UnaryCall
 from raftkv.client.transport.method import LEASE_REVOKE, RANGE, TXN
 from raftkv.pb import kv, rpc
+from raftkv.pb.quota import ListQuotasResponse
 from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.state.mvcc.store import MvccStore
 from raftkv.server.storage.memory import MemoryEngine
@@ -25,6 +27,8 @@ class KeysInMemory(ClusterInMemory):
             return response.SerializeToString()
         if call.path == TXN.path:
             return self.txn(rpc.TxnRequest.FromString(call.body)).SerializeToString()
+        if call.path == QUOTA_LIST.path:
+            return ListQuotasResponse(header=self.header(), limits_claims=False).SerializeToString()
         if call.path == LEASE_REVOKE.path:
             self.drop_keys(rpc.LeaseRevokeRequest.FromString(call.body).ID)
         return super().respond(call)

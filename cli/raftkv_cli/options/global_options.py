@@ -10,6 +10,7 @@ from math import inf
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from raftkv_cli.options.parameter_types import DURATION, expand_home, is_unicode
 
@@ -174,5 +175,5 @@ def _store_value(context: click.Context, option: click.Parameter, value: Any) ->
         raise click.BadParameter("not valid UTF-8", context, option)
     if value is not None:
         context.meta[_META + option.setting] = value
-        if context.get_parameter_source(f"global_{option.setting}") is click.ParameterSource.COMMANDLINE:
+        if context.get_parameter_source(f"global_{option.setting}") is ParameterSource.COMMANDLINE:
             context.meta.setdefault(_TYPED, set()).add(option.setting)
