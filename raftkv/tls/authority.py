@@ -3,8 +3,7 @@
 A renewal signs the same key and names again, so only the certificate has to be distributed. It replaces the key only on request.
 
 A replaced certificate stays valid, so .issued/NAME/ keeps each one. A revocation adds their serial numbers to the revocation list,
-ca.crl. raftkv 0.9 and other tools keep nothing, so the record counts as complete only while .issued/ca has the authority's
-certificate, and no unrecorded one has been seen.
+ca.crl. Other tools, raftkv 0.9 and copies of the folder add nothing to this record, so it may be incomplete.
 """
 
 import fcntl
@@ -14,7 +13,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from pathlib import Path
-from shutil import rmtree
 from typing import NamedTuple
 
 from cryptography import x509
@@ -108,8 +106,6 @@ class Authority:
                 extensions.append(x509.SubjectKeyIdentifier.from_public_key(key.public_key()))
             new = self._sign(issuer, old.subject, (key or old).public_key(), extensions)
             if name != CA:
-                if not self._has_complete_record(name):  # the renewal must not hide that
-                    rmtree(self._folder / _RECORD / CA, ignore_errors=True)
                 self._record(name, old)
                 self._record(name, new)
             elif self.revocation_list.exists():
@@ -120,19 +116,14 @@ class Authority:
         return new
 
     def revoke(
-        self, names: Sequence[str], copies: Sequence[Path] = (), *, old_keys: bool = False, recorded_only: bool = False
+        self, names: Sequence[str], copies: Sequence[Path] = (), *, old_keys: bool = False
     ) -> tuple[int, x509.CertificateRevocationList]:
-        """Revokes all certificates of the names, and those in the files `copies`, or none after an error.
+        """Revokes the recorded certificates of the names, and those in the files `copies`, or none after an error.
 
-        `old_keys`: spare the certificates of each name's current key. `recorded_only`: accept an incomplete record.
+        `old_keys`: spare the certificates of each name's current key.
         Returns how many were not revoked before, and the list, which is valid as long as the authority.
         """
         issuer = self._issuer()
-        if not recorded_only and (doubtful := [name for name in names if not self._has_complete_record(name)]):
-            raise ConfigError(
-                f"{self._folder / _RECORD} is missing or incomplete, as after raftkv 0.9, so earlier certificates of {', '.join(doubtful)} "
-                "could stay valid; nothing was revoked. Pass --recorded-only, and a copy of each earlier one with --file"
-            )
         with self._locked():
             certificates = [self._issued(file) for file in copies]
             for name in names:
@@ -167,10 +158,6 @@ class Authority:
 
     def _recorded(self, name: str) -> list[x509.Certificate]:
         return [_read_certificate(file) for file in (self._folder / _RECORD / name).glob("*.crt")]
-
-    def _has_complete_record(self, name: str) -> bool:
-        is_recorded = name == CA or not self.files(name)[0].exists() or self._read(name) in self._recorded(name)
-        return is_recorded and any(each.public_key() == self._read(CA).public_key() for each in self._recorded(CA))
 
     def _to_revoke(self, name: str, *, old_keys: bool) -> list[x509.Certificate]:
         file, recorded = self.files(name)[0], self._recorded(name)

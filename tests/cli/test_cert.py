@@ -135,9 +135,9 @@ def test_a_revocation_includes_the_certificates_that_renewals_have_replaced(caps
     for command in ("renew root", "renew root --new-key"):
         assert cert(command) == 0
         serials.add(read("root").serial_number)
-    assert cert("revoke root --old-keys") == 0
+    assert cert("revoke root --old-keys --recorded-only") == 0
     assert revoked() == serials - {read("root").serial_number}
-    assert cert("revoke root") == cert("revoke --file pki/a.pem") == 0
+    assert cert("revoke root --recorded-only") == cert("revoke --file pki/a.pem") == 0
     assert revoked() == serials | {read("a").serial_number}
     assert cert("renew root") == 2
     assert "raftkv cert renew root --new-key" in capsys.readouterr().err
@@ -151,24 +151,25 @@ def test_a_revocation_includes_certificates_that_were_moved_away():
         Path(name).mkdir()
         for file in Path("pki").glob("alice.*"):
             file.move_into(name)
-    assert cert("revoke alice") == 0
+    assert cert("revoke alice --recorded-only") == 0
     assert revoked() == serials
 
 
-@pytest.mark.parametrize("unrecorded", ["pki/.issued", "pki/.issued/root"])
-def test_without_a_complete_record_a_name_is_revoked_only_with_consent(capsys, unrecorded):
-    Path(unrecorded).rename("lost")
+def test_a_name_is_revoked_only_with_consent_to_the_limit_of_the_record(capsys):
+    assert cert("revoke") == 0
     assert cert("revoke root") == 2
+    assert (revoked(), "Pass --recorded-only" in capsys.readouterr().err) == (set(), True)
+
+
+def test_a_renewal_records_a_certificate_that_was_issued_without_a_record():
+    Path("pki/.issued").rename("lost")
     old = read("root")
-    assert cert("renew ca") == cert("renew root --new-key") == cert("revoke") == 0
-    assert cert("revoke root --old-keys") == 2
-    assert (revoked(), "--recorded-only" in capsys.readouterr().err) == (set(), True)
-    assert cert("revoke root --old-keys --recorded-only") == 0
+    assert cert("renew root --new-key") == cert("revoke root --old-keys --recorded-only") == 0
     assert revoked() == {old.serial_number}
 
 
 def test_the_revocation_list_is_valid_as_long_as_the_authority():
-    for command in ("revoke root", "renew ca"):
+    for command in ("revoke root --recorded-only", "renew ca"):
         assert cert(command) == 0
         assert x509.load_pem_x509_crl(Path("pki/ca.crl").read_bytes()).next_update_utc == read("ca").not_valid_after_utc
         assert revoked() == {read("root").serial_number}
@@ -186,16 +187,16 @@ def test_a_new_key_is_private_and_keeps_the_hosts():
 @pytest.mark.parametrize(
     "command",
     [
-        "revoke root nobody",
-        "revoke ca",
-        "revoke root --old-keys",
+        "revoke root nobody --recorded-only",
+        "revoke ca --recorded-only",
+        "revoke root --old-keys --recorded-only",
         "revoke --file other/ca.pem",
         "revoke --dir other",
         "renew ca --new-key",
     ],
 )
 def test_mistakes_revoke_nothing(command):
-    assert cert("ca --dir other") == cert("revoke a") == 0
+    assert cert("ca --dir other") == cert("revoke a --recorded-only") == 0
     Path("other/ca.crl").write_bytes(Path("pki/ca.crl").read_bytes())
     before = contents("*.*")
     assert cert(command) == 2
@@ -218,9 +219,9 @@ def test_a_running_member_rejects_revoked_keys_and_accepts_new_ones(raftkv_node)
         Path(f"pki/root.{ending}").copy(f"stolen.{ending}")
     assert cert("renew root") == cert("renew root a --new-key") == 0
     assert [accepts("stolen"), accepts("pki/root")] == [True, True]
-    assert cert("revoke root --old-keys") == cert("renew ca") == 0
+    assert cert("revoke root --old-keys --recorded-only") == cert("renew ca") == 0
     assert [accepts("stolen"), accepts("pki/root")] == [False, True]
-    assert cert("revoke root") == 0
+    assert cert("revoke root --recorded-only") == 0
     assert not accepts("pki/root")
     assert cert("renew root --new-key") == 0
     assert accepts("pki/root")

@@ -98,8 +98,8 @@ def renew(*, names: tuple[str, ...], folder: Path, valid_for: float | None, new_
 @cert.command(
     "revoke",
     examples="""
-    raftkv cert revoke alice
-    raftkv cert revoke alice --old-keys
+    raftkv cert revoke alice --recorded-only
+    raftkv cert revoke alice --recorded-only --old-keys
     raftkv cert revoke --file copy-of-alice.pem
     raftkv cert revoke
     """,
@@ -110,7 +110,9 @@ def renew(*, names: tuple[str, ...], folder: Path, valid_for: float | None, new_
     "--file", "copies", type=PathType(dir_okay=False), multiple=True, help="Revoke this certificate; may be repeated."
 )
 @click.option(
-    "--recorded-only", is_flag=True, help="Accept that certificates of NAME from raftkv 0.9 or other tools stay valid."
+    "--recorded-only",
+    is_flag=True,
+    help="Needed with NAME: accept that its certificates from raftkv 0.9, other tools or other folders stay valid.",
 )
 @_DIRECTORY
 def revoke(*, names: tuple[str, ...], old_keys: bool, recorded_only: bool, copies: tuple[Path, ...], folder: Path) -> None:
@@ -121,8 +123,13 @@ def revoke(*, names: tuple[str, ...], old_keys: bool, recorded_only: bool, copie
     """
     if old_keys and not names:
         raise click.UsageError("--old-keys needs a NAME")
+    if names and not recorded_only:
+        raise click.UsageError(
+            f"nothing was revoked, because {folder} has no record of certificates from raftkv 0.9, other tools or other folders, "
+            "which would stay valid. Pass --recorded-only, and a copy of each such certificate with --file"
+        )
     authority = _authority(folder, DURATION(CA_VALIDITY))
-    added, written = authority.revoke(names, copies, old_keys=old_keys, recorded_only=recorded_only)
+    added, written = authority.revoke(names, copies, old_keys=old_keys)
     click.echo(
         f"Revoked {added} certificate{'' if added == 1 else 's'}. {authority.revocation_list} lists {len(written)}, "
         f"valid until {written.next_update_utc:%Y-%m-%d %H:%M} UTC; copy it to the members"
