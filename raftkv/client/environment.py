@@ -10,8 +10,8 @@ RAFTKV_CACERT, RAFTKV_CERT, RAFTKV_KEY     PEM files
 import asyncio
 import os
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import NamedTuple
+from dataclasses import dataclass, field, fields
+from typing import Any, NamedTuple
 
 from raftkv.client.key_methods import KeyMethods
 from raftkv.client.transport.credentials import TLSConfig
@@ -38,6 +38,10 @@ class Access:
     password: str = field(default="", repr=False)
     tls: TLSConfig | None = None
     password_file: str | None = None
+
+    def arguments(self) -> dict[str, Any]:
+        """The keyword arguments that pass these settings to a client."""
+        return {each.name: getattr(self, each.name) for each in fields(self)}
 
     def environment(self) -> dict[str, str]:
         """The environment variables that pass these settings to child processes."""

@@ -69,14 +69,8 @@ class Process:
 
     async def _make(self) -> None:
         settings = self._settings
-        self._client = Client(
-            settings.endpoints,
-            timeout=math.inf,
-            user=settings.user,
-            password=settings.password,
-            password_file=settings.password_file,
-            tls=settings.tls,
-        )
+        access = Access(settings.endpoints, settings.user, settings.password, settings.tls, settings.password_file)
+        self._client = Client(**access.arguments(), timeout=math.inf)
         self._participant = self._client.rendezvous(settings.job).participant(
             settings.node,
             settings.settings,
@@ -88,10 +82,8 @@ class Process:
             program=Path(sys.argv[0]).name,
             reopen=settings.reopen,
         )
-        access = Access(
-            settings.endpoints, settings.user, settings.password, settings.tls, settings.password_file
-        ).environment()
-        self._participant.make_lease = lambda: KeptLease(settings.job, settings.node, settings.ttl, access)
+        variables = access.environment()
+        self._participant.make_lease = lambda: KeptLease(settings.job, settings.node, settings.ttl, variables)
         self._agent = NodeAgent(self._participant)
 
     def next_round(self, timeout_s: float) -> Round:

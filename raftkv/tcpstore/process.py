@@ -67,14 +67,7 @@ async def _serve(namespace: Namespace, timeout_s: float, answers: int) -> None:
 
     access = access_from()
     try:
-        async with Client(
-            access.endpoints,
-            timeout=math.inf,
-            user=access.user,
-            password=access.password,
-            password_file=access.password_file,
-            tls=access.tls,
-        ) as client:
+        async with Client(**access.arguments(), timeout=math.inf) as client:
             await wait_until_reached(client, timeout=timeout_s)
             async with serve(client, namespace) as endpoint:
                 answer(host=endpoint.host, port=endpoint.port)

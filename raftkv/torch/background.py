@@ -19,14 +19,7 @@ async def connected(access: Access, *, timeout: float = math.inf) -> AsyncIterat
 
     Raises ConnectError or DeadlineExceededError if the cluster does not respond within `timeout` seconds.
     """
-    async with Client(
-        access.endpoints,
-        timeout=math.inf,
-        user=access.user,
-        password=access.password,
-        password_file=access.password_file,
-        tls=access.tls,
-    ) as client:
+    async with Client(**access.arguments(), timeout=math.inf) as client:
         await wait_until_reached(client, timeout=timeout)
         yield client
 
