@@ -4,6 +4,7 @@ import asyncio
 import os
 import pickle
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -81,6 +82,25 @@ async def test_a_rotation_loses_no_hold_and_no_event(cluster, file, shell_path, 
         finally:
             await command.communicate()
     assert command.returncode == 0
+
+
+AFTER_MAIN = """
+import sys, threading
+from raftkv.client import BlockingClient
+client = BlockingClient(sys.argv[1], user="alice", password_file=sys.argv[2])
+client.get("/config")
+def work():
+    threading.main_thread().join()
+    with open(sys.argv[2], "w") as file:
+        file.write("new")
+    client.user_change_password("alice", "new")
+    print(client.get("/config").value.decode())
+threading.Thread(target=work).start()
+"""
+
+
+def test_the_file_is_read_again_after_the_main_thread_has_ended(cluster, file):
+    assert subprocess.check_output([sys.executable, "-c", AFTER_MAIN, cluster.endpoints[0], file], text=True) == "on\n"
 
 
 def test_the_guide_works(cluster, file, shell_path):

@@ -89,8 +89,8 @@ class Credentials:
                 if self._password_file is None:
                     raise
                 rejected, cause = self.password, f"{self._password_file} lacks the current password of {self.user}"
-                try:
-                    self.password = await asyncio.to_thread(read_password, self._password_file, "password file")
+                try:  # on the loop, as TLS files are, because executors accept no work after the main thread has ended
+                    self.password = read_password(self._password_file, "password file")
                 except ConfigError as error:  # as while a program rewrites it
                     cause = str(error)
                 if self.password == rejected:
