@@ -163,6 +163,8 @@ class Authority:
         file, recorded = self.files(name)[0], self._recorded(name)
         if recorded and not old_keys and not file.exists():  # its owner has the only copy
             return recorded
+        if not file.exists():
+            raise ConfigError(f"{file} does not exist: correct the name, or leave it out and pass a copy with --file")
         current = self._issued(file)
         chosen = [each for each in (*recorded, current) if not old_keys or each.public_key() != current.public_key()]
         if not chosen:
