@@ -1,10 +1,12 @@
 """Keys: found in a tree, edited by compare-and-swap, their past, and what happens to them."""
 
 import re
+from contextlib import closing
 
 import pytest
 from playwright.sync_api import Page, expect
 
+from raftkv.testing.link import Link
 from tests.harness.raftkv import RaftkvCluster
 from tests.ui_browser.conftest import PICTURES, OpenPage
 from tests.ui_browser.gateway import Gateway, b64, for_url
@@ -156,9 +158,8 @@ def test_nothing_that_a_stranger_writes_becomes_markup(open_page: OpenPage, furn
     [
         "\u0645\u06cc\u200c\u062e\u0648\u0627\u0647\u0645 \U0001f469\u200d\U0001f4bb",
         "one\r\ntwo\r\n",
-        "mixed\nline\r\nends",
     ],
-    ids=["joiners", "crlf", "mixed"],
+    ids=["joiners", "crlf"],
 )
 def test_text_is_edited_as_text(open_page: OpenPage, furnished: RaftkvCluster, gateway: Gateway, text: str) -> None:
     gateway.put("edited/text", text)
@@ -170,6 +171,57 @@ def test_text_is_edited_as_text(open_page: OpenPage, furnished: RaftkvCluster, g
     page.get_by_role("button", name="Save").click()
     expect(page.locator("[role=status].unseen")).to_contain_text("Saved")
     assert gateway.get("edited/text") == (text + ("\r\n!" if "\r" in text else "\n!")).encode()
+
+
+def test_no_edit_changes_the_kind_of_line_ends(open_page, furnished, gateway):
+    gateway.put("edited/lines", "a\r\nb")
+    page = open_page(furnished.endpoints[0], f"keys?key={for_url('edited/lines')}")
+    value = page.get_by_label("saved with CRLF line ends")
+    value.fill("")
+    value.fill("a\nb\nc")
+    page.get_by_role("button", name="Save").click()
+    expect(page.locator("[role=status].unseen")).to_contain_text("Saved")
+    assert gateway.get("edited/lines") == b"a\r\nb\r\nc"
+    gateway.put("edited/lines", "mixed\nline\r\nends")
+    expect(page.locator("#value")).to_have_value(b64("mixed\nline\r\nends"))
+
+
+def test_an_old_version_replaces_an_edit_only_with_consent(open_page, furnished):
+    page = open_page(furnished.endpoints[0], f"keys?key={for_url('greeting')}")
+    editor(page)
+    page.locator("#value").fill("mine")
+    page.get_by_role("tab", name="History").click()
+    page.get_by_role("button", name=re.compile("Edit the value")).last.click()
+    expect(page.get_by_role("dialog")).to_be_visible()
+    page.keyboard.press("Escape")
+    expect(page.locator("#value")).to_have_value("mine")
+
+
+def test_several_tabs_follow_and_save_their_keys(open_page, furnished, gateway):
+    gateway.put("edited/tabs", "first")
+    first = open_page(furnished.endpoints[0], f"keys?key={for_url('edited/tabs')}")
+    for _ in range(3):
+        tab = first.context.new_page()
+        tab.goto(first.url)
+        editor(tab)
+    first.locator("#value").fill("second")
+    first.get_by_role("button", name="Save").click()
+    expect(tab.locator("#value")).to_have_value("second")
+
+
+def test_after_a_silence_the_key_is_current_and_the_watch_has_ended(open_page, furnished, gateway):
+    gateway.put("edited/silent", "old")
+    with closing(Link(furnished.endpoints[:1])) as link:
+        page = open_page(link.endpoints[0], f"keys?key={for_url('edited/silent')}")
+        page.route("**/v3/watch", lambda _: None)  # its connection stays silent
+        page.reload()
+        editor(page)
+        page.get_by_role("button", name="Watch live").click()
+        link.cut(reset=True)
+        gateway.put("edited/silent", "new")
+        expect(page.get_by_text("The watch has ended")).to_be_visible()
+        link.heal()
+        expect(page.locator("#value")).to_have_value("new")
 
 
 def test_a_preview_ends_between_characters(open_page: OpenPage, furnished: RaftkvCluster, gateway: Gateway) -> None:

@@ -6,6 +6,8 @@
 import { ApiError } from "./errors.js";
 
 const TOKEN = "raftkv.token";
+/** Longer than a member waits for a quorum. It also ends a request that waits for one of the browser's connections. */
+const REQUEST_MS = 10_000;
 
 let loginRequired = () => {};
 
@@ -47,8 +49,8 @@ function queryString(parameters) {
   return given.length ? `?${new URLSearchParams(given)}` : "";
 }
 
-/** Sends a query of the dashboard. */
-export async function query(name, parameters = {}, more = {}, signal = null) {
+/** Sends a query of the dashboard. `signal` null: it has no time limit. */
+export async function query(name, parameters = {}, more = {}, signal = AbortSignal.timeout(REQUEST_MS)) {
   const response = await checked(await fetch(`api/${name}${queryString(parameters)}`, { headers: headers(more), signal, cache: "no-store" }));
   return response.json();
 }
@@ -61,7 +63,7 @@ async function post(path, request, more, signal) {
 
 /** Calls a method of the JSON gateway. */
 export async function call(path, request, more = {}) {
-  const response = await post(path, request, more);
+  const response = await post(path, request, more, AbortSignal.timeout(REQUEST_MS));
   return response.json();
 }
 
@@ -80,7 +82,7 @@ export async function endSession() {
 
 const ATTEMPTS = 3;
 
-/** As `call`, for writes: repeated if there is no response, with an id so that it is applied at most once. */
+/** As `call`, for writes: repeated if the connection fails, with an id so that it is applied at most once. */
 export async function write(path, request) {
   const id = Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
   for (let attempt = 1; ; attempt += 1) {
@@ -88,7 +90,7 @@ export async function write(path, request) {
       return await call(path, request, { "raftkv-request-id": `${id}-1`, ...REQUIRE_LEADER });
     } catch (error) {
       if (error instanceof ApiError && attempt > 1) throw Object.assign(error, { rejected: false }); // an earlier attempt may have been applied
-      if (error instanceof ApiError || attempt === ATTEMPTS) throw error;
+      if (error instanceof ApiError || error.name === "TimeoutError" || attempt === ATTEMPTS) throw error;
       await new Promise((resume) => setTimeout(resume, 300 * attempt));
     }
   }

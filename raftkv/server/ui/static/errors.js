@@ -44,6 +44,7 @@ const EXPLANATIONS = [
 
 /** Returns sentences about an error of a request. */
 export function explain(error) {
+  if (error.name === "TimeoutError") return "The member has not responded in time. If it is open in several tabs, close some: a browser has only six connections to it.";
   if (!(error instanceof ApiError)) return "The member does not respond.";
   const known = EXPLANATIONS.find(([pattern]) => pattern.test(error.message));
   return known?.[1] ?? `The member has rejected the request: ${error.message.replace(/^(etcdserver|raftkv): /, "")}.`;

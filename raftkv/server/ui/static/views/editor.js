@@ -19,11 +19,12 @@ export function editor(changed) {
   const element = h("div", { class: "card-body" }, h("div", { class: "buttons" }, h("label", { for: "shown-as", class: "muted small" }, "Shown as"), mode), field, large, pre);
   let bytes = new Uint8Array();
   let shown = "text";
+  let lineEnd = "\n";
 
   /** Sets the value from the cluster. */
   function set(value) {
     bytes = value;
-    text.disabled = !isPlain(bytes);
+    text.disabled = !isEditableText(bytes);
     shown = bytes.length > LARGE_BYTES ? "hex" : text.disabled ? (shown === "hex" ? "hex" : "base64") : shown === "base64" ? "text" : shown;
     mode.value = shown;
     draw();
@@ -31,6 +32,7 @@ export function editor(changed) {
 
   function draw() {
     setText(problem, "");
+    lineEnd = shown === "text" && textOf(bytes).includes("\r\n") ? "\r\n" : "\n";
     const edits = shown !== "hex";
     field.hidden = !edits;
     large.hidden = true;
@@ -38,7 +40,11 @@ export function editor(changed) {
     if (edits) area.value = shown === "text" ? textOf(bytes) : toBase64(bytes);
     area.rows = Math.min(24, Math.max(5, area.value.split("\n").length + 1, Math.ceil(area.value.length / 76)));
     if (!pre.hidden) setText(pre, bytes.length ? dump(bytes) : "no bytes");
-    setText(label, `Value, ${size(bytes.length)}`);
+    drawLabel();
+  }
+
+  function drawLabel() {
+    setText(label, `Value, ${size(bytes.length)}${lineEnd === "\n" ? "" : ", saved with CRLF line ends"}`);
   }
 
   function turn() {
@@ -49,10 +55,10 @@ export function editor(changed) {
 
   function typed() {
     try {
-      bytes = shown === "text" ? utf8(withLineEnds(area.value, textOf(bytes))) : fromBase64(area.value.replace(/\s/g, ""));
-      text.disabled = shown !== "text" && !isPlain(bytes);
+      bytes = shown === "text" ? utf8(area.value.replaceAll("\n", lineEnd)) : fromBase64(area.value.replace(/\s/g, ""));
+      text.disabled = shown !== "text" && !isEditableText(bytes);
       setText(problem, "");
-      setText(label, `Value, ${size(bytes.length)}`);
+      drawLabel();
       if (!pre.hidden) setText(pre, dump(bytes));
     } catch {
       setText(problem, "This is not base64.");
@@ -63,14 +69,7 @@ export function editor(changed) {
   return { element, set, get: () => bytes, get valid() { return !problem.textContent; } };
 }
 
-/** A text area turns CRLF into LF. Restores the line ends of `before` around the edit, and uses CRLF within it. */
-function withLineEnds(edited, before) {
-  if (!before.includes("\r\n")) return edited;
-  const units = before.match(/\r\n|[^]/g);
-  const shortest = Math.min(units.length, edited.length);
-  let head = 0;
-  let tail = 0;
-  while (head < shortest && units[head].at(-1) === edited[head]) head += 1;
-  while (head + tail < shortest && units.at(-1 - tail).at(-1) === edited.at(-1 - tail)) tail += 1;
-  return units.slice(0, head).join("") + edited.slice(head, edited.length - tail).replaceAll("\n", "\r\n") + units.slice(units.length - tail).join("");
+/** A text area has only LF, so it can stand for one kind of line end. */
+function isEditableText(bytes) {
+  return isPlain(bytes) && !(textOf(bytes).includes("\r\n") && /(?<!\r)\n/.test(textOf(bytes)));
 }

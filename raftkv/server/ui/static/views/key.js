@@ -1,6 +1,6 @@
 // A key: its value, edited with compare-and-swap, its history, and live changes.
 
-import { query, call, stream, write } from "../api.js";
+import { query, call, write } from "../api.js";
 import { fromBase64, parse, preview, same, show, toBase64, toUrl } from "../bytes.js";
 import { announce, card, confirmed, empty, facts, h, icon, name, setText } from "../dom.js";
 import { explain, notice } from "../errors.js";
@@ -10,6 +10,7 @@ import { editor } from "./editor.js";
 import { leaseLink } from "./leases.js";
 
 const NONE = { mod_revision: "0", version: "0", value: "" };
+const POLL_MS = 1000;
 
 /**
  * Creates the panel of a key, or of a new one if `bytes` is null.
@@ -19,7 +20,6 @@ const NONE = { mod_revision: "0", version: "0", value: "" };
  */
 export function keyPanel(bytes, { newName = "", tab, draft, written, turned }) {
   const encoded = bytes === null ? null : toBase64(bytes);
-  const watching = new AbortController();
   let base = NONE;
   let newest = NONE;
   let refused = NONE; // the version that the last conflict shows
@@ -30,6 +30,7 @@ export function keyPanel(bytes, { newName = "", tab, draft, written, turned }) {
   // --- present value ------------------------------------------------------------------------------------------------
 
   const about = h("dl", { class: "facts" });
+  const unconfirmed = h("div", { role: "alert" });
   const conflict = h("div", { role: "alert" });
   const problem = h("div", { role: "alert" });
   const keyField = h("input", { type: "text", class: "mono", id: "new-key", spellcheck: "false", autocomplete: "off", "aria-describedby": "key-hint", value: draft?.name ?? newName, oninput: () => conflict.replaceChildren() });
@@ -40,7 +41,8 @@ export function keyPanel(bytes, { newName = "", tab, draft, written, turned }) {
   const overwrite = h("button", { class: "button danger", type: "button", onclick: () => put(refused.mod_revision) }, "Overwrite it");
   const form = h("div", { hidden: !known }, edit.element, h("div", { class: "card-body" }, conflict, problem, h("div", { class: "buttons" }, save, bytes !== null && discard, bytes !== null && remove)));
   const value = h("div", {}, form);
-  const past = history(encoded, (revision, old) => {
+  const past = history(encoded, async (revision, old) => {
+    if (dirty() && !(await confirmed("Discard your changes?", `The value of revision ${count(revision)} replaces them.`, "Discard"))) return;
     edit.set(old);
     refreshButtons();
     choose.select("value");
@@ -52,7 +54,7 @@ export function keyPanel(bytes, { newName = "", tab, draft, written, turned }) {
   });
   const title = bytes === null ? "New key" : show(bytes);
   const naming = h("div", { class: "card-body" }, h("div", { class: "field" }, h("label", { for: "new-key" }, "Key"), keyField, h("p", { class: "muted small", id: "key-hint" }, "\\x00 stands for a byte, \\\\ for a backslash.")));
-  const element = card(title, {}, bytes === null ? naming : h("div", { class: "card-body" }, about), bytes === null ? value : [choose.element, value, past.element]);
+  const element = card(title, {}, bytes === null ? naming : h("div", { class: "card-body" }, unconfirmed, about), bytes === null ? value : [choose.element, value, past.element]);
 
   const dirty = () => !edit.valid || !same(edit.get(), fromBase64(base.value));
 
@@ -87,30 +89,32 @@ export function keyPanel(bytes, { newName = "", tab, draft, written, turned }) {
 
   // --- following ----------------------------------------------------------------------------------------------------
 
-  async function watchKey() {
+  /** Polls, because a watch would take one of the browser's six connections, and could go silent unnoticed. */
+  async function followKey() {
+    const read = async (keys_only) => (await call("/v3/kv/range", { key: encoded, serializable: true, keys_only })).kvs?.[0] ?? NONE;
     while (!closed) {
       try {
-        const present = await call("/v3/kv/range", { key: encoded, serializable: true });
-        arrived(present.kvs?.[0] ?? NONE);
-        const create = { key: encoded, start_revision: String(Number(present.header.revision) + 1) };
-        for await (const response of stream("/v3/watch", { create_request: create }, watching.signal)) {
-          if (response.canceled) break;
-          for (const event of response.events ?? []) arrived(event.type === "DELETE" ? NONE : event.kv, event.kv.mod_revision);
+        const before = newest;
+        if (!known || (await read(true)).mod_revision !== before.mod_revision) {
+          const present = await read(false);
+          if (newest === before) arrived(present); // otherwise a write of this panel has overtaken the read
         }
+        unconfirmed.replaceChildren();
       } catch (error) {
         if (closed) return;
+        if (error.name === "TimeoutError") unconfirmed.replaceChildren(notice("bad", `The key may have changed. ${explain(error)}`));
         if (error.denied) {
           element.replaceChildren(element.firstChild, h("div", { class: "card-body", role: "alert" }, notice("info", "You may not read this key.")));
           base = { ...NONE, value: toBase64(edit.get()) };
           return;
         }
       }
-      await new Promise((resume) => setTimeout(resume, 1000));
+      await new Promise((resume) => setTimeout(resume, POLL_MS));
     }
   }
 
   /** Handles a new version in the cluster. */
-  function arrived(kv, revision = kv.mod_revision) {
+  function arrived(kv) {
     const changed = newest !== kv && newest.mod_revision !== kv.mod_revision;
     const edited = dirty();
     known = true;
@@ -118,13 +122,14 @@ export function keyPanel(bytes, { newName = "", tab, draft, written, turned }) {
     newest = { value: "", version: "0", ...kv };
     describe(newest);
     if (!edited) take(newest);
-    else if (changed && base.mod_revision !== newest.mod_revision && !writing) warn(revision);
+    else if (changed && base.mod_revision !== newest.mod_revision && !writing) warn();
     if (changed) past.changed();
   }
 
-  function warn(revision) {
+  function warn() {
+    const happened = newest.mod_revision === "0" ? "deleted" : `changed at revision ${count(Number(newest.mod_revision))}`;
     conflict.replaceChildren(
-      h("div", { class: "notice warn" }, icon("warn"), h("div", { class: "grow" }, `The key was ${newest === NONE || newest.mod_revision === "0" ? "deleted" : "changed"} at revision ${count(Number(revision))}. You are editing the value of revision ${count(Number(base.mod_revision))}.`), h("button", { class: "button", type: "button", onclick: () => take(newest) }, "Use the new value")),
+      h("div", { class: "notice warn" }, icon("warn"), h("div", { class: "grow" }, `The key was ${happened}. You are editing the value of revision ${count(Number(base.mod_revision))}.`), h("button", { class: "button", type: "button", onclick: () => take(newest) }, "Use the new value")),
     );
   }
 
@@ -201,14 +206,13 @@ export function keyPanel(bytes, { newName = "", tab, draft, written, turned }) {
   base = newest = draft?.base ?? NONE;
   edit.set(draft?.value ?? new Uint8Array());
   refreshButtons();
-  if (bytes !== null) watchKey();
+  if (bytes !== null) followKey();
   return {
     element,
     focus: () => (bytes === null ? keyField.focus() : null),
     draft: () => (dirty() || keyField.value !== newName ? { isNew: bytes === null, name: keyField.value, base, value: edit.get() } : null),
     close() {
       closed = true;
-      watching.abort();
     },
   };
 }

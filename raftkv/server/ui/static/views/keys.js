@@ -117,7 +117,7 @@ export const keys = {
       setText(total, "");
       region.hidden ||= Boolean(error.denied);
       if (error.denied) refusal.replaceChildren(notice("info", `${session.user} may not read all keys here.`));
-      else if (error instanceof ApiError) refusal.replaceChildren(notice("bad", explain(error)));
+      else if (error instanceof ApiError || error.name === "TimeoutError") refusal.replaceChildren(notice("bad", explain(error)));
     }
 
     return {
@@ -142,6 +142,9 @@ export const keys = {
         showPanel(key);
         return true;
       },
+      freshness(state) {
+        if (state === "lost") log.interrupt();
+      },
       draft: () => panel?.draft(),
       close() {
         panel?.close();
@@ -162,7 +165,7 @@ function search(go) {
     const part = parse(text);
     if (!part.length) return go("keys");
     try {
-      const { keys: names, more } = await query("find", { part: toUrl(part) });
+      const { keys: names, more } = await query("find", { part: toUrl(part) }, {}, null);
       if (field.value !== text || !field.isConnected) return;
       const begins = names.some((one) => same(fromBase64(one).subarray(0, part.length), part));
       results.replaceChildren();
@@ -217,6 +220,13 @@ function changes(prefixNow) {
     setText(note, seen ? `stopped after ${plural(seen, "change")}` : "");
   }
 
+  /** The connection of the watch may have gone silent, too. */
+  function interrupt() {
+    if (!running) return;
+    problem.replaceChildren(notice("bad", "The watch has ended, because the member did not respond."));
+    turn();
+  }
+
   async function watch() {
     const here = new AbortController();
     const prefix = prefixNow();
@@ -255,5 +265,5 @@ function changes(prefixNow) {
     }, 250);
   }
 
-  return { element, close };
+  return { element, close, interrupt };
 }
