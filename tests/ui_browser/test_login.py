@@ -134,7 +134,7 @@ def test_the_prefixes_follow_the_permissions(open_page: OpenPage, guarded: Raftk
     expect(page.get_by_role("link", name="jobs/…")).to_be_visible()
 
 
-def test_an_edit_outlasts_the_end_of_its_session(open_page: OpenPage, guarded: RaftkvCluster) -> None:
+def test_an_edit_is_kept_when_the_session_expires(open_page: OpenPage, guarded: RaftkvCluster) -> None:
     page = open_page(guarded.endpoints[0], f"keys?key={for_url('jobs/1')}")
     sign_in(page, "alice", "wonder")
     expect(page.locator("#value")).to_have_value("hers")

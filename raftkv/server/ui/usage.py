@@ -1,4 +1,4 @@
-"""Who and what uses the cluster: its connected clients, and the space of its keys, as `raftkv client list` and `raftkv du` show them."""
+"""Connected clients and the space by prefix, as `raftkv client list` and `raftkv du` show them."""
 
 from functools import partial
 from typing import Final
