@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 from playwright.sync_api import Page, expect
 
+from raftkv.client import BlockingClient
 from raftkv.testing.link import Link
 from tests.harness.raftkv import RaftkvCluster
 from tests.ui_browser.conftest import PICTURES, OpenPage
@@ -222,6 +223,24 @@ def test_after_a_silence_the_key_is_current_and_the_watch_has_ended(open_page, f
         expect(page.get_by_text("The watch has ended")).to_be_visible()
         link.heal()
         expect(page.locator("#value")).to_have_value("new")
+
+
+def test_an_open_key_uses_no_rate_quota_and_is_marked_while_one_hides_its_value(open_page, furnished, gateway):
+    gateway.put("limited/key", "old")
+    page = open_page(furnished.endpoints[0], f"keys?key={for_url('limited/key')}")
+    editor(page)
+    with BlockingClient(furnished.endpoints[0]) as client:
+        lease = client.lease_grant(60)
+        client.put("limited/key", "new", lease=lease)
+        expect(page.locator("#value")).to_have_value("new")
+        client.quota_set("limited/", requests_per_second=0)
+        page.wait_for_timeout(2500)
+        assert client.quota_get("limited/").refused == 0
+        client.lease_revoke(lease)
+        expect(page.get_by_text("The key may have changed")).to_be_visible()
+        client.quota_remove("limited/")
+    expect(page.get_by_text("not there")).to_be_visible()
+    expect(page.get_by_text("The key may have changed")).to_have_count(0)
 
 
 def test_a_preview_ends_between_characters(open_page: OpenPage, furnished: RaftkvCluster, gateway: Gateway) -> None:

@@ -8,6 +8,8 @@ import { ApiError } from "./errors.js";
 const TOKEN = "raftkv.token";
 /** Longer than a member waits for a quorum. It also ends a request that waits for one of the browser's connections. */
 const REQUEST_MS = 10_000;
+/** The slowest link on which a value is transferred in time: 80 kbit/s. */
+const BYTES_PER_MS = 10;
 
 let loginRequired = () => {};
 
@@ -61,9 +63,10 @@ async function post(path, request, more, signal) {
   return checked(await fetch(`..${path}`, { method: "POST", headers: all, body: JSON.stringify(request), signal }));
 }
 
-/** Calls a method of the JSON gateway. */
-export async function call(path, request, more = {}) {
-  const response = await post(path, request, more, AbortSignal.timeout(REQUEST_MS));
+/** Calls a method of the JSON gateway. `responseBytes`: the expected size of a large response. */
+export async function call(path, request, more = {}, responseBytes = 0) {
+  const transferMs = Math.ceil((JSON.stringify(request).length + responseBytes) / BYTES_PER_MS);
+  const response = await post(path, request, more, AbortSignal.timeout(REQUEST_MS + transferMs));
   return response.json();
 }
 

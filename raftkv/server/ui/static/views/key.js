@@ -91,18 +91,19 @@ export function keyPanel(bytes, { newName = "", tab, draft, written, turned }) {
 
   /** Polls, because a watch would take one of the browser's six connections, and could go silent unnoticed. */
   async function followKey() {
-    const read = async (keys_only) => (await call("/v3/kv/range", { key: encoded, serializable: true, keys_only })).kvs?.[0] ?? NONE;
     while (!closed) {
       try {
         const before = newest;
-        if (!known || (await read(true)).mod_revision !== before.mod_revision) {
-          const present = await read(false);
+        const [last] = (await query("history", { key: toUrl(bytes), limit: 1 })).versions; // unlike a range, it uses no rate quota
+        if (!known || String(last && !last.deleted ? last.revision : 0) !== before.mod_revision) {
+          const present = (await call("/v3/kv/range", { key: encoded, serializable: true }, {}, 2 * (last?.size ?? 0))).kvs?.[0] ?? NONE;
           if (newest === before) arrived(present); // otherwise a write of this panel has overtaken the read
         }
         unconfirmed.replaceChildren();
       } catch (error) {
         if (closed) return;
-        if (error.name === "TimeoutError") unconfirmed.replaceChildren(notice("bad", `The key may have changed. ${explain(error)}`));
+        const doubt = notice("bad", `The key may have changed. ${explain(error)}`);
+        if (doubt.textContent !== unconfirmed.textContent) unconfirmed.replaceChildren(doubt);
         if (error.denied) {
           element.replaceChildren(element.firstChild, h("div", { class: "card-body", role: "alert" }, notice("info", "You may not read this key.")));
           base = { ...NONE, value: toBase64(edit.get()) };
