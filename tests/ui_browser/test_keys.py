@@ -1,6 +1,7 @@
 """Keys: found in a tree, edited by compare-and-swap, their past, and what happens to them."""
 
 import re
+import shutil
 from contextlib import closing
 
 import pytest
@@ -254,3 +255,21 @@ def test_a_preview_ends_between_characters(open_page: OpenPage, furnished: Raftk
     page.get_by_role("tab", name="History").click()
     expect(page.locator("summary")).to_have_text(whole)
     gateway.post("/v3/lease/revoke", {"ID": lease})
+
+
+def test_a_reset_cluster_shows_its_own_value_of_the_same_revision(open_page, raftkv_node):
+    (node,) = raftkv_node.nodes
+    old, new = ("x" * 20_000 + text for text in ("0.1", "0.2"))  # they differ beyond what a check reads
+    with closing(Link([node.endpoint])) as link:
+        Gateway(node.endpoint).put("rate", old)
+        page = open_page(link.endpoints[0], f"keys?key={for_url('rate')}")
+        expect(page.locator("#value")).to_have_value(old)
+        link.cut(reset=True)
+        expect(page.get_by_text("The key may have changed")).to_be_visible(timeout=20_000)
+        node.kill()
+        shutil.rmtree(node.data)
+        node.start()
+        with BlockingClient(node.endpoint, timeout=60) as client:
+            client.put("rate", new)
+        link.heal()
+        expect(page.locator("#value")).to_have_value(new, timeout=20_000)

@@ -91,17 +91,21 @@ export function keyPanel(bytes, { newName = "", tab, draft, written, turned }) {
 
   /** Polls, because a watch would take one of the browser's six connections, and could go silent unnoticed. */
   async function followKey() {
+    let loaded = null; // the check that preceded the last read: a revision alone may recur after a reset of the cluster
     while (!closed) {
       try {
         const before = newest;
         const [last] = (await query("history", { key: toUrl(bytes), limit: 1 })).versions; // unlike a range, it uses no rate quota
-        if (!known || String(last && !last.deleted ? last.revision : 0) !== before.mod_revision) {
+        const check = JSON.stringify([last]);
+        if (check !== loaded) {
           const present = (await call("/v3/kv/range", { key: encoded, serializable: true }, {}, 2 * (last?.size ?? 0))).kvs?.[0] ?? NONE;
-          if (newest === before) arrived(present); // otherwise a write of this panel has overtaken the read
+          loaded = newest === before ? check : null; // otherwise a write of this panel has overtaken the read
+          if (loaded) arrived(present);
         }
         unconfirmed.replaceChildren();
       } catch (error) {
         if (closed) return;
+        loaded = null;
         const doubt = notice("bad", `The key may have changed. ${explain(error)}`);
         if (doubt.textContent !== unconfirmed.textContent) unconfirmed.replaceChildren(doubt);
         if (error.denied) {
