@@ -34,6 +34,7 @@ NATIVE = (
     "raftkv/server/storage/engine.py",
     "raftkv/server/storage/overlay.py",
     "raftkv/server/storage/log.py",
+    "raftkv/server/storage/shared_values.py",
     "raftkv/server/storage/thread.py",
     "raftkv/server/peer/codec.py",
     "raftkv/server/peer/framing.py",

@@ -31,7 +31,15 @@ def test_an_overloaded_node_keeps_responding(tmp_path):
     seconds = faults[-1].end_s
     (tmp_path / "faults.json").write_text(Schedule(tuple(faults), seconds).to_json())
     size = campaign(["--nodes=1", "--initial-state=1M"], ["--initial-state=60M"])
-    done = chaos(tmp_path / "run", *size, f"--time={seconds}", f"--schedule={tmp_path / 'faults.json'}", "--workload=register")
+    done = chaos(
+        tmp_path / "run",
+        *size,
+        f"--time={seconds}",
+        f"--schedule={tmp_path / 'faults.json'}",
+        "--workload=register",
+        "--large-values",
+    )
     verdicts = passed(done, tmp_path / "run")["verdicts"]
     assert verdicts["overload"]["counts"]["requests"]
     assert verdicts["ballast"]["counts"]["keys"] >= 250
+    assert verdicts["large values"]["counts"]["writes"]

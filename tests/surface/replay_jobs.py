@@ -69,7 +69,7 @@ class Replica:
         self.state.written()
         return (
             (result.response, result.error, list(result.events), self.notified, sorted(jobs.timers.running.items())),
-            [sorted(rows.get(table, {}).items()) for table in Table],
+            [sorted(rows.get(table, {}).items()) for table in Table if table.replicated],
             [jobs.standing(name, node).SerializeToString() for name in sorted(jobs.jobs) for node in NODES],
         )
 

@@ -38,7 +38,18 @@ RATE, GAME_DAY_RATE = 100.0, 20.0
 CLIENT_SETTINGS = {"cacert", "cert", "key", "insecure_skip_tls_verify", "insecure_transport", "user", "password"}
 CLIENT_SETTINGS |= {"dial_timeout", "command_timeout"}
 """The options of `raftkv` that a game day takes, with their variables. RAFTKV_ENDPOINTS never starts a game day."""
-LOCAL_ONLY = {"target", "nodes", "nemeses", "seed", "initial_state", "server_options", "schedule", "network", "rounds"}
+LOCAL_ONLY = {
+    "target",
+    "nodes",
+    "nemeses",
+    "seed",
+    "initial_state",
+    "large_values",
+    "server_options",
+    "schedule",
+    "network",
+    "rounds",
+}
 LOCAL_ONLY |= {"keep_data"}
 
 EXAMPLES = """
@@ -88,6 +99,7 @@ class NoResultError(click.ClickException):
     help=f"Operations per second.  [default: {RATE:g}; game day: {GAME_DAY_RATE:g}]",
 )
 @click.option("--initial-state", type=SIZE, help="Write this much data before the load begins, such as 100M.")
+@click.option("--large-values", is_flag=True, help="Also overwrite, delete and read values of up to 1 MB.")
 @click.option("--server-option", "server_options", multiple=True, help="A flag for every member, such as --snapshot-count=100.")
 @click.option(
     "--folder",
@@ -134,6 +146,7 @@ def run(  # noqa: PLR0917  (click passes them by name)
     network: str,
     rounds: int,
     keep_data: bool,  # noqa: FBT001  (a switch)
+    large_values: bool,  # noqa: FBT001  (a switch)
     endpoints: str | None,
     prefix: str,
     commands: tuple[str, ...],
@@ -159,7 +172,13 @@ def run(  # noqa: PLR0917  (click passes them by name)
             namespaces = network == "namespaces" or (network == "auto" and not why_unavailable())
             usual = tuple(name for name in WORKLOADS if name not in system.skipped_workloads)
             options = RunOptions(system, folder, nodes, seconds, usual, nemeses, seed, rate or RATE, server_options)
-            options = replace(options, schedule=given_schedule, namespaces=namespaces, initial_bytes=initial_state or 0)
+            options = replace(
+                options,
+                schedule=given_schedule,
+                namespaces=namespaces,
+                initial_bytes=initial_state or 0,
+                large_values=large_values,
+            )
         else:
             access, usual = _access(endpoints, prefix), tuple(name for name in WORKLOADS if name != "compaction")
             options = RunOptions(

@@ -26,6 +26,7 @@ from raftkv_chaos.live.compactions import locate_compactions
 from raftkv_chaos.live.crashes import CrashMonitor, ServerCrash
 from raftkv_chaos.live.errors import LiveError
 from raftkv_chaos.live.figures import FaultSpan, RunStatistics, measure
+from raftkv_chaos.live.large_values import LargeValues
 from raftkv_chaos.live.nemesis import LiveNemesis
 from raftkv_chaos.live.overload import NoisyClient, Overload, ThrottledDisk
 from raftkv_chaos.live.plan import NEMESES, draw
@@ -69,6 +70,7 @@ class RunOptions:
     """Whether each node has a network namespace; otherwise proxies are used."""
     initial_bytes: int = 0
     """The size of the data that is written before the load begins."""
+    large_values: bool = False
     access: Access | None = None
     """The cluster of a game day; `nemeses` are then the operator's commands."""
 
@@ -369,6 +371,7 @@ class LocalRun(Run):
         self._logs = {node.name: node.log for node in cluster.nodes}
         self._monitors = [CrashMonitor(node, options.target.forbidden_output, self._recorder.now) for node in cluster.nodes]
         self._ballast = Ballast(cluster.endpoints, self._new_rng())
+        self._large_values = LargeValues(cluster.endpoints, Random(f"large values {options.seed}"))  # noqa: S311  (as above)
         self._overload = Overload(cluster, self._ballast, self._recorder.now, compacted=COMPACTION in options.workloads)
         self._nemesis = LiveNemesis(cluster, self._recorder, self._new_rng(), self._print_line, self._overload)
         self._spans, self.outcome.skipped = self._nemesis.spans, self._nemesis.skipped
@@ -391,7 +394,10 @@ class LocalRun(Run):
     async def _cause_faults(self) -> None:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._nemesis.run(self.outcome.schedule))
+            writer = tasks.create_task(self._large_values.run()) if self._options.large_values else None
             await asyncio.sleep(self._options.seconds)
+            if writer:
+                writer.cancel()
 
     async def _heal(self) -> None:
         if any(isinstance(fault, NoisyClient | ThrottledDisk) for fault in self.outcome.schedule.faults):
@@ -403,7 +409,9 @@ class LocalRun(Run):
         first = max(FIRST, self._horizon.compacted + 1)
         for endpoint, name in self._names.items():
             self._histories_of_nodes[name] = await read_history(self._access, endpoint, first, last, CONVERGENCE_TIMEOUT_S)
-        if self._ballast.written_bytes:
+        if self._options.large_values:
+            self._verdicts["large values"] = await self._large_values.verdict()
+        if self._ballast.written_bytes or self._options.large_values:
             self._verdicts["ballast"] = await self._ballast.verdict(last)
 
     async def _stop(self) -> None:

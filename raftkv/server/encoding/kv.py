@@ -89,6 +89,19 @@ def compared_number(encoded: bytes, key: bytes, target: int) -> int:
     return mod if target == _MOD else read_varint(encoded, at + 1)[0]
 
 
+def value_bounds(encoded: bytes) -> tuple[int, int]:
+    """Where the value of a KeyValue begins and ends."""
+    at = 0
+    while at < len(encoded):
+        field = encoded[at : at + 1]
+        number, at = read_varint(encoded, at + 1)
+        if field == _VALUE:
+            return at, at + number
+        if field == _KEY:
+            at += number
+    return at, at
+
+
 def plain_version(key: bytes, value: bytes, create_revision: int, revision: int, version: int, *, lease: int = 0) -> bytes:
     """The encoded KeyValue that a plain put stores at `revision`."""
     head = b"%b%b%b%b%b%b%b%b%b" % (

@@ -60,6 +60,7 @@ from raftkv.server.replica.state_work import StateWork
 from raftkv.server.replica.storage_writer import StorageWriter
 from raftkv.server.state import ApplyResult
 from raftkv.server.state.auth.store import AuthInfo
+from raftkv.server.state.command import CLAIM
 from raftkv.server.state.mvcc.read_view import ReadView
 from raftkv.server.state.mvcc.store import MvccStore
 from raftkv.server.storage.engine import LOST_DATA_ADVICE
@@ -94,7 +95,8 @@ class Replica:
         self._raft, self._clock = components.raft, components.clock
         self._loop = loop
         self._peers: PeerTransport
-        self._stopped = self._turn_due = False
+        self._engine = components.engine
+        self._stopped = self._turn_due = self._shares_values = False
         self._header_start = ResponseHeader(cluster_id=settings.cluster_id, member_id=settings.node_id).SerializeToString()
         """The fields of every response header that never change."""
         self._header_at, self._header = (0, 0), b""
@@ -779,4 +781,13 @@ class Replica:
         self._leaderless_ticks = 0 if self.leader else self._leaderless_ticks + 1
         self._leader_client.retry()
         self.known_commands.poll()
+        if not self._shares_values and self._is_upgrade_finished():
+            self._shares_values = True
+            self._engine.allow_shared_values()
         self.wake()
+
+    def _is_upgrade_finished(self) -> bool:
+        """Whether all members report this version, so that none goes back to 0.9. A member that lags may not know all of them."""
+        machine = self.machine
+        is_current = self.settings.node_id in machine.members and machine.applied_term == self._raft.term
+        return is_current and self.known_commands.by_all(CLAIM, is_in_log=False)

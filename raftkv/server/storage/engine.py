@@ -1,6 +1,6 @@
 """The interface of the storage engine: ordered tables of bytes, atomic batches, consistent views.
 
-    local tables (of this node only)    LOG, META
+    local tables (of this node only)    LOG, META; VALUES and USES, which only the engine on disk reads and writes
     state tables (replicated)           all others; a snapshot replaces all of them at once
 
 Threads: `write` and the staging of a snapshot block on the disk. They run on the storage thread, one at a time. `get`, `scan`
@@ -53,11 +53,15 @@ class Table(IntEnum):
     """Lease id and key -> nothing: the keys attached to a lease."""
     AUTH = 10
     """Users, roles, whether authentication is enabled, and the auth revision."""
+    VALUES = 11
+    """Number -> a large value, to which rows of LOG, HISTORY and LIVE refer (raftkv.server.storage.shared_values)."""
+    USES = 12
+    """Table and key of such a row -> the number."""
 
     @property
     def replicated(self) -> bool:
         """Whether the table is part of the replicated state."""
-        return self not in {Table.META, Table.LOG}
+        return self not in {Table.META, Table.LOG, Table.VALUES, Table.USES}
 
 
 Row = tuple[bytes, bytes]
@@ -151,6 +155,10 @@ class Engine(Reader, Protocol):
 
     def stage(self) -> Staging:
         """Starts to receive a snapshot. Drops an earlier unfinished one."""
+        ...
+
+    def allow_shared_values(self) -> None:
+        """Stores large values once from now on. The first of them sets format 2, which 0.9 cannot open. Does not block."""
         ...
 
     def compact(self) -> None:

@@ -5,7 +5,7 @@ the journal keeps it atomic:
 
     1. each part as one row of the journal              after a crash: the journal is deleted
     2. the rest of the batch, and the journal's mark    after a crash: the engine repeats steps 3 and 4 when it opens
-    3. the rows of each part
+    3. the rows of each part; deletions in local tables last, so that a large value outlasts the rows that refer to it
     4. the journal and its mark are deleted
 
 No step needs a sync, because a power loss leaves a prefix of all writes. No reader sees half of step 3: the overlay has all these rows until
@@ -35,18 +35,22 @@ def needs_journal(batch: Batch) -> bool:
 
 
 def parts_of(batch: Batch) -> Iterator[Batch]:
-    """The rows of the replicated tables."""
-    for table, rows in batch.rows.items():
-        remaining = iter(rows.items())
-        while table.replicated and (part := dict(islice(remaining, PART_ROWS))):
+    """The rows of the replicated tables, then the deletions in the local ones."""
+    for table in sorted(batch.rows, key=lambda table: not table.replicated):
+        rows = batch.rows[table].items()
+        remaining = iter(rows) if table.replicated else (row for row in rows if row[1] is None)
+        while part := dict(islice(remaining, PART_ROWS)):
             yield Batch(rows={table: part})
 
 
 def rest_of(batch: Batch) -> Batch:
     """What the parts lack."""
-    return Batch(
-        rows={table: rows for table, rows in batch.rows.items() if not table.replicated}, truncations=batch.truncations
-    )
+    puts: dict[Table, Rows] = {
+        table: {key: value for key, value in rows.items() if value is not None}
+        for table, rows in batch.rows.items()
+        if not table.replicated
+    }
+    return Batch(puts, batch.truncations)
 
 
 def part_key(number: int) -> bytes:

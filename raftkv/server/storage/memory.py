@@ -128,6 +128,9 @@ class MemoryEngine:
         self._staging = MemoryStaging(self)
         return self._staging
 
+    def allow_shared_values(self) -> None:
+        """No-op: rows are always whole."""
+
     def compact(self) -> None:
         """No-op: there is no space to free."""
         self._check_open()

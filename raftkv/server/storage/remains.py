@@ -13,6 +13,7 @@ from raftkv.server.storage.engine import Row, Table, storage_error
 from raftkv.server.storage.files import CURRENT, SYNCED, manifest_file, number_of, own_files, rename_foreign_logs
 from raftkv.server.storage.rocks import GENERATION_KEY, family_name
 from raftkv.server.storage.rocks_reads import scan
+from raftkv.server.storage.shared_values import whole_row
 
 log = structlog.get_logger(__name__)
 
@@ -52,13 +53,20 @@ class Remains:
         self._generation = int(recorded) if recorded in generations else min(map(int, generations), default=0)
 
     def rows(self, table: Table) -> Iterator[Row]:
-        """The rows of a table in order, up to the first one that is unreadable."""
+        """The stored rows of a table in order, up to the first one that is unreadable."""
         name = family_name(table, self._generation)
         try:
             if name in self._names:
                 yield from scan(self._database.get_column_family(name), b"", None, reverse=False)
         except StorageError as error:
             log.warning("the rest of a table is unreadable", table=table.name, reason=str(error))
+
+    def whole(self, row: bytes) -> bytes | None:
+        """The row that a stored one stands for; None if its value is damaged or missing."""
+        try:
+            return whole_row(row, lambda number: self._database.get_column_family(family_name(Table.VALUES, 0)).get(number))
+        except Exception:  # noqa: BLE001 - rocksdict raises nothing more specific
+            return None
 
     def close(self) -> None:
         self._database.close()

@@ -5,7 +5,7 @@ becomes current by one synced write. So a crash leaves either the old state or t
 
     live.3  history.3  ...          current: the generation in the row `generation` of the default column family
     live.4  history.4  ...          staged: not readable; dropped when the engine opens, or when another snapshot is staged
-    meta    log                     local tables: without a generation, because they outlive a snapshot
+    meta  log  values  uses         local tables: without a generation, because they outlive a snapshot
     default                         the engine's own rows: `generation`, `format`, `synced` (see `wal`), `journal/...`
 
 Behaviour of rocksdict 0.3.29 that this code depends on (for reads, see `rocks_reads`):
@@ -38,15 +38,18 @@ from raftkv.server.storage import files, journal, recovery
 from raftkv.server.storage.data_dir import create_data_dir
 from raftkv.server.storage.engine import LOST_DATA_ADVICE, Batch, Row, Rows, Table, storage_error
 from raftkv.server.storage.rocks_options import RocksOptions, Tuning
-from raftkv.server.storage.rocks_reads import SKIP_FEW, RocksView, first_row, get_many, scan
+from raftkv.server.storage.rocks_reads import SKIP_FEW, FrozenValues, RocksView, ViewWithValues, first_row, get_many, scan
+from raftkv.server.storage.shared_values import MAGIC, REFERRING_TABLES, SharedValues
 from raftkv.server.storage.wal import MARK_KEY, mark_value
 from raftkv.server.storage.wal_end import WalEnd
 from raftkv.server.storage.write_stalls import WriteStalls, is_stall
 
 log = structlog.get_logger(__name__)
 
-_FORMAT = b"1"
-_FORMAT_WITH_JOURNAL = b"1 with an unfinished write, which only a later version can finish"
+_FORMAT_1 = b"1"
+_FORMAT_2 = b"2 of raftkv 0.10"
+"""From the first shared value on. Earlier versions print it in their refusal."""
+_WITH_JOURNAL = b" with an unfinished write, which only a later version can finish"
 _FORMAT_KEY = b"format"
 GENERATION_KEY = b"generation"
 _RESTART_ADVICE = "Exclude the data directory from cleaners of logs, and start the member again: it saves its data as it stops"
@@ -54,6 +57,7 @@ _MOVED_ADVICE = (
     "First look for it, because a folder above it may have been renamed: move it back or correct --data-dir, and start the member "
     "again. The rest applies only if it is lost."
 )
+_READ_TABLES: list[Table] = [table for table in Table if table not in {Table.VALUES, Table.USES}]
 _STAGING_ROWS_PER_WRITE = 1000
 CLOSE_S = 10.0
 """How long `close` waits for the disk."""
@@ -96,13 +100,14 @@ class RocksEngine:
 
     def __init__(self, path: str | Path, options: RocksOptions | None = None) -> None:
         self._path = Path(path)
-        self._tuning = Tuning(options or RocksOptions())
+        options = options or RocksOptions()
+        self._tuning = Tuning(options)
         self._failure: Exception | None = None
         self._closed = False
         self._cannot_check = False
         self._staging: RocksStaging | None = None
         self._views: weakref.WeakSet[RocksView] = weakref.WeakSet()
-        # Keeps views from being created between a snapshot's commit on disk and the switch to its tables in memory.
+        # Keeps views and reads of shared values from beginning between a snapshot's commit on disk and the switch to its tables in memory.
         self._switch = threading.Lock()
         self._compacting = threading.Lock()
         self._unsynced_bytes = 0
@@ -117,63 +122,115 @@ class RocksEngine:
         self._no_slowdown.no_slowdown = True
         self.stalls = WriteStalls(self._database.property_int_value)
         self._mark = mark_value(self._path)
+        self._format = _FORMAT_1
         self._families = self._settle()
+        self._shared = SharedValues(self._scan(Table.USES, b"", None, reverse=False), options.large_row_bytes)
+        self._shared.allowed = self._format == _FORMAT_2
         _open_here.add(self._place)
 
     def get(self, table: Table, key: bytes) -> bytes | None:
+        row = self._get(table, key)
+        if row is None or not row.startswith(MAGIC) or table not in REFERRING_TABLES:
+            return row
+        row, values = self._with_values(table, lambda: self._get(table, key))
+        return values.whole(row) if values and row else row
+
+    def scan(self, table: Table, first: bytes = b"", end: bytes | None = None, *, reverse: bool = False) -> Iterator[Row]:
+        rows, values = self._with_values(table, lambda: self._scan(table, first, end, reverse=reverse))
+        return values.rows(rows) if values else rows
+
+    def first_row(self, table: Table, first: bytes, end: bytes | None, *, reverse: bool = False) -> Row | None:
+        self._check_open()
+        row = first_row(self._families.tables[table], first, end, reverse=reverse)
+        if row is None or not row[1].startswith(MAGIC):
+            return row
+        row, values = self._with_values(table, lambda: first_row(self._families.tables[table], first, end, reverse=reverse))
+        return (row[0], values.whole(row[1])) if values and row else row
+
+    def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
+        rows, values = self._with_values(table, lambda: self._get_many(table, keys, reverse=reverse))
+        return values.values(rows) if values else rows
+
+    def _get(self, table: Table, key: bytes) -> bytes | None:
         try:
             return self._families.getters[table](key)
         except Exception as error:
             raise storage_error("read", error) from error
 
-    def scan(
-        self, table: Table, first: bytes = b"", end: bytes | None = None, *, reverse: bool = False
-    ) -> Iterator[tuple[bytes, bytes]]:
-        self._check_open()
+    def _scan(self, table: Table, first: bytes, end: bytes | None, *, reverse: bool) -> Iterator[Row]:
         return scan(self._families.tables[table], first, end, reverse=reverse)
 
-    def first_row(self, table: Table, first: bytes, end: bytes | None, *, reverse: bool = False) -> Row | None:
-        self._check_open()
-        return first_row(self._families.tables[table], first, end, reverse=reverse)
-
-    def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
-        self._check_open()
+    def _get_many(self, table: Table, keys: list[bytes], *, reverse: bool) -> Iterator[bytes]:
+        family = self._families.tables[table]
         try:
-            return get_many(self._families.tables[table].iter(SKIP_FEW), keys, reverse=reverse)
+            return get_many(family.iter(SKIP_FEW), family, keys, reverse=reverse)
         except Exception as error:
             raise storage_error("read", error) from error
 
+    def _with_values[T](self, table: Table, read: Callable[[], T]) -> tuple[T, FrozenValues | None]:
+        """Returns what `read` has found in a table, and the values of the same state if it may have references."""
+        self._check_open()
+        if table not in REFERRING_TABLES or not self._shared.ever_used():
+            found = read()
+            if table not in REFERRING_TABLES or not self._shared.ever_used():  # the first one may have been written meanwhile
+                return found, None
+        return self._in_one_state(lambda: (read(), FrozenValues(self._families.tables[Table.VALUES].snapshot())))
+
+    def _in_one_state[T](self, read: Callable[[], T]) -> T:
+        """Repeats `read` until no write was published meanwhile, which the sequence number shows. Each retry means that the storage
+        thread has made progress.
+        """
+        with self._switch:
+            while True:
+                before = self._database.latest_sequence_number()
+                found = read()
+                if self._database.latest_sequence_number() == before:
+                    return found
+
+    def allow_shared_values(self) -> None:
+        self._shared.allowed = True
+
     def write(self, batch: Batch, *, sync: bool) -> None:
         self._check_open()
-        if journal.needs_journal(batch):
-            self._write_in_parts(batch, sync=sync)
-        else:
-            self.write_encoded(lambda: self._encode(batch, self._families.handles), sync=sync)
+        try:
+            stored = self._separate(batch)
+            if journal.needs_journal(stored):
+                self._write_in_parts(stored, sync=sync)
+            else:
+                self.write_encoded(lambda: self._encode(stored, self._families.handles), sync=sync)
+        except Exception as error:
+            # Later references would lack their values, and at the next start a journal would overwrite later writes.
+            self._failure = self._failure or error
+            raise
+
+    def _separate(self, batch: Batch, *, replaces_state: bool = False) -> Batch:
+        stored = self._shared.separate(batch, replaces_state=replaces_state)
+        if self._format == _FORMAT_1 and self._shared.ever_used():
+            self._format = _FORMAT_2
+            self._write_step(self._families, Batch(), {_FORMAT_KEY: self._format})
+            log.info("the data directory now has format 2, which raftkv 0.9 cannot open")
+        return stored
 
     def _write_in_parts(self, batch: Batch, *, sync: bool) -> None:
         families = self._families
-        done: Rows = {_FORMAT_KEY: _FORMAT}
-        try:
-            for number, part in enumerate(journal.parts_of(batch)):
-                self._write_step(families, Batch(), {journal.part_key(number): journal.encode_part(part)})
-                done[journal.part_key(number)] = None
-            self._write_step(families, journal.rest_of(batch), {_FORMAT_KEY: _FORMAT_WITH_JOURNAL})
-            for part in journal.parts_of(batch):
-                self._write_step(families, part, {})
-            self._write_step(families, Batch(), done, sync=sync)
-        except Exception as error:
-            self._failure = self._failure or error  # at the next start, the journal would overwrite later writes
-            raise
+        done: Rows = {_FORMAT_KEY: self._format}
+        for number, part in enumerate(journal.parts_of(batch)):
+            self._write_step(families, Batch(), {journal.part_key(number): journal.encode_part(part)})
+            done[journal.part_key(number)] = None
+        self._write_step(families, journal.rest_of(batch), {_FORMAT_KEY: self._format + _WITH_JOURNAL})
+        for part in journal.parts_of(batch):
+            self._write_step(families, part, {})
+        self._write_step(families, Batch(), done, sync=sync)
 
     def _finish_journal(self, families: _Families) -> None:
-        is_marked = self._database.get(_FORMAT_KEY) == _FORMAT_WITH_JOURNAL
+        is_marked = self._database.get(_FORMAT_KEY) == self._format + _WITH_JOURNAL
         done: Rows = {}
         while (part := self._database.get(key := journal.part_key(len(done)))) is not None:
             if is_marked:
                 self._write_step(families, journal.decode_part(part), {})
             done[key] = None
         if done:
-            self._write_step(families, Batch(), {**done, _FORMAT_KEY: _FORMAT}, sync=True)
+            self._write_step(families, Batch(), {**done, _FORMAT_KEY: self._format}, sync=True)
 
     def _write_step(self, families: _Families, batch: Batch, own_rows: Rows, *, sync: bool = False) -> None:
         def encode() -> WriteBatch:
@@ -188,24 +245,23 @@ class RocksEngine:
         self.write_encoded(encode, sync=sync)
 
     def view(self) -> RocksView:
-        """Creates a snapshot and an iterator for each table. They show the same state if no write was published meanwhile,
-        which the sequence number shows; each retry means that the storage thread has made progress.
-        """
+        """Creates a snapshot and an iterator for each table."""
         self._check_open()
-        with self._switch:
-            try:
-                while True:
-                    before = self._database.latest_sequence_number()
-                    snapshots = {table: family.snapshot() for table, family in self._families.tables.items()}
-                    iterators = {table: family.iter() for table, family in self._families.tables.items()}
-                    skipping = {table: self._families.tables[table].iter(SKIP_FEW) for table in (Table.LIVE, Table.HISTORY)}
-                    if self._database.latest_sequence_number() == before:
-                        break
-            except Exception as error:
-                raise storage_error("freeze", error) from error
-        view = RocksView(snapshots, iterators, skipping)
+        try:
+            view = self._in_one_state(self._freeze)
+        except Exception as error:
+            raise storage_error("freeze", error) from error
         self._views.add(view)
         return view
+
+    def _freeze(self) -> RocksView:
+        tables = self._families.tables
+        snapshots = {table: tables[table].snapshot() for table in _READ_TABLES}
+        iterators = {table: tables[table].iter() for table in _READ_TABLES}
+        skipping = {table: tables[table].iter(SKIP_FEW) for table in (Table.LIVE, Table.HISTORY)}
+        if not self._shared.ever_used():
+            return RocksView(snapshots, iterators, skipping)
+        return ViewWithValues(snapshots | {Table.VALUES: tables[Table.VALUES].snapshot()}, iterators, skipping)
 
     @property
     def open_views(self) -> int:
@@ -391,7 +447,10 @@ class RocksEngine:
         try:
             self._check_format()
             generation = int(self._database.get(GENERATION_KEY) or 0)
-            _check_generation(self._path, generation)
+            if generation:
+                _check_family(self._path, family_name(Table.AUTH, generation))
+            if self._format == _FORMAT_2:
+                _check_family(self._path, family_name(Table.USES, generation))
             _drop_other_generations(self._database, self._path, generation)
             _create_missing(self._database, self._path, self._tuning, generation)
             families = _Families(self._database, generation)
@@ -405,14 +464,16 @@ class RocksEngine:
     def _check_format(self) -> None:
         def encode() -> WriteBatch:
             batch = self.new_batch()
-            batch.put(_FORMAT_KEY, _FORMAT)
+            batch.put(_FORMAT_KEY, _FORMAT_1)
             return batch
 
         found = self._database.get(_FORMAT_KEY)
         if found is None:
             self.write_encoded(encode, sync=True)
-        elif found not in {_FORMAT, _FORMAT_WITH_JOURNAL}:
-            raise StorageError(f"data directory {self._path} has format {found!r}; this version reads {_FORMAT!r}")
+            return
+        self._format = found.removesuffix(_WITH_JOURNAL)
+        if self._format not in {_FORMAT_1, _FORMAT_2}:
+            raise StorageError(f"data directory {self._path} has format {found!r}; this version reads the formats 1 and 2")
 
     def switch_generation(self, batch: Batch, generation: int) -> None:
         """Makes a staged generation current, and writes `batch`. For RocksStaging."""
@@ -420,7 +481,7 @@ class RocksEngine:
         old = self._families
 
         def attempt() -> bool:
-            encoded = self._encode(batch, old.handles)
+            encoded = self._encode(stored, old.handles)
             encoded.put(GENERATION_KEY, b"%d" % generation)
             with self._switch:  # not during a stall: the event loop creates views
                 if not self._append(encoded):
@@ -428,7 +489,12 @@ class RocksEngine:
                 self._families = _Families(self._database, generation)
             return True
 
-        self.stalls.retry(attempt)
+        try:
+            stored = self._separate(batch, replaces_state=True)
+            self.stalls.retry(attempt)
+        except Exception as error:
+            self._failure = self._failure or error  # as in `write`
+            raise
         self._sync()
         self._staging = None
         try:
@@ -529,9 +595,9 @@ def _open_database(path: Path, tuning: Tuning) -> Rdict:
         raise recovery.open_error(path, error) from error
 
 
-def _check_generation(path: Path, generation: int) -> None:
-    """RocksDB skips the log's writes to column families that its manifest lacks. A snapshot creates them in the order of Table."""
-    if generation and family_name(Table.AUTH, generation) not in Rdict.list_cf(str(path), Options(raw_mode=True)):
+def _check_family(path: Path, name: str) -> None:
+    """RocksDB skips the log's writes to column families that its manifest lacks. They are created in the order of Table."""
+    if name not in Rdict.list_cf(str(path), Options(raw_mode=True)):
         raise StorageError(f"cannot open {path}: its MANIFEST is older than its write-ahead log. {LOST_DATA_ADVICE}")
 
 

@@ -43,6 +43,8 @@ class RocksOptions:
     """Limit of all rows that are in the write-ahead log and memory, but not yet in a table file."""
     wal_bytes: int = 96 * _MIB
     """Limit of the write-ahead log on disk, which a start after a crash must replay (60 MiB take 0.4 s)."""
+    large_row_bytes: int = 64 * _KIB
+    """From this size a value is stored once. Reading it then needs a second lookup, which would slow the lists of smaller values."""
 
     def __post_init__(self) -> None:
         if self.block_cache_bytes < _MIB:

@@ -3,17 +3,20 @@
 Behaviour of rocksdict 0.3.29 that this code depends on:
   - its `items()` end silently at a corrupt block, where an iterator's `status()` raises: so scans use the iterator;
   - an iterator refers to its `ReadOptions`, but does not keep them alive: so the scan does;
+  - a seek also refers to the handle of the column family, which a snapshot's commit releases: so a lazy read keeps an owner of it;
   - `ReadOptions.set_iterate_lower_bound` sets the upper bound: so a reverse scan compares its keys;
   - a `Snapshot` returns `snapshot[key]` as of its creation, but its iterators see the current state: so a view creates its
     iterators at once, because an iterator does see the state as of its creation.
 """
 
 from collections.abc import Iterator
+from functools import partial
 
 from rocksdict import Rdict, RdictIter, ReadOptions, Snapshot
 
 from raftkv.errors import StorageError
 from raftkv.server.storage.engine import Row, Table, storage_error
+from raftkv.server.storage.shared_values import MAGIC, REFERRING_TABLES, whole_row
 
 MAX_SKIPPED = 32
 """Tombstones and overwritten rows that an iterator with SKIP_FEW steps over before it gives up. For more, a seek is cheaper."""
@@ -31,17 +34,11 @@ class RocksView:
         """`skipping`: further iterators with SKIP_FEW, for `get_many`."""
         self._snapshots = snapshots
         self._skipping = skipping
-        self._cursors = {table: _Cursor(iterator) for table, iterator in iterators.items()}
+        self._cursors = {table: _Cursor(iterator, snapshots[table]) for table, iterator in iterators.items()}
 
     def get(self, table: Table, key: bytes) -> bytes | None:
         self._check_held()
-        try:
-            value: bytes = self._snapshots[table][key]
-        except Exception as error:
-            if str(error) == "key not found":
-                return None
-            raise storage_error("read", error) from error
-        return value
+        return _get(self._snapshots[table], key)
 
     def scan(
         self, table: Table, first: bytes = b"", end: bytes | None = None, *, reverse: bool = False
@@ -57,7 +54,7 @@ class RocksView:
     def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
         """Only for LIVE and HISTORY."""
         self._check_held()
-        return get_many(self._skipping[table], keys, reverse=reverse)
+        return get_many(self._skipping[table], self._snapshots[table], keys, reverse=reverse)
 
     def release(self) -> None:
         self._snapshots.clear()
@@ -69,6 +66,60 @@ class RocksView:
             raise StorageError("this view was released")
 
 
+class ViewWithValues(RocksView):
+    """A view of a database in which rows may be references."""
+
+    def get(self, table: Table, key: bytes) -> bytes | None:
+        row = super().get(table, key)
+        return self._values().whole(row) if row and table in REFERRING_TABLES else row
+
+    def scan(self, table: Table, first: bytes = b"", end: bytes | None = None, *, reverse: bool = False) -> Iterator[Row]:
+        rows = super().scan(table, first, end, reverse=reverse)
+        return self._values().rows(rows) if table in REFERRING_TABLES else rows
+
+    def first_row(self, table: Table, first: bytes, end: bytes | None, *, reverse: bool = False) -> Row | None:
+        row = super().first_row(table, first, end, reverse=reverse)
+        return (row[0], self._values().whole(row[1])) if row and table in REFERRING_TABLES else row
+
+    def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
+        rows = super().get_many(table, keys, reverse=reverse)
+        return self._values().values(rows)
+
+    def _values(self) -> FrozenValues:
+        return FrozenValues(self._snapshots[Table.VALUES])
+
+
+class FrozenValues:
+    """VALUES in one state. Replaces the references among the stored rows of that state by whole rows."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._read = partial(_get, snapshot)
+
+    def whole(self, row: bytes) -> bytes:
+        """For a single row."""
+        return whole_row(row, self._read)
+
+    def rows(self, rows: Iterator[Row]) -> Iterator[Row]:
+        """For a scan."""
+        for row in rows:
+            yield (row[0], self.whole(row[1])) if row[1].startswith(MAGIC) else row
+
+    def values(self, rows: Iterator[bytes]) -> Iterator[bytes]:
+        """For `get_many`."""
+        for row in rows:
+            yield self.whole(row) if row.startswith(MAGIC) else row
+
+
+def _get(snapshot: Snapshot, key: bytes) -> bytes | None:
+    try:
+        value: bytes = snapshot[key]
+    except Exception as error:
+        if str(error) == "key not found":
+            return None
+        raise storage_error("read", error) from error
+    return value
+
+
 class _Cursor:
     """The only iterator of a view for a table. Scans may interleave: each detects that another one has moved the iterator, and
     moves it back.
@@ -77,8 +128,9 @@ class _Cursor:
     the cursor finds the next row, too, and needs no seek for further lookups between the two.
     """
 
-    def __init__(self, rows: RdictIter) -> None:
+    def __init__(self, rows: RdictIter, owner: Snapshot) -> None:
         self._rows = rows
+        self._owner = owner
         self._user: object = None
         self._gap_first: bytes | None = None
         self._gap_end: bytes | None = None
@@ -231,7 +283,7 @@ def _seek_before(rows: RdictIter, end: bytes | None) -> bytes | None:
     return key
 
 
-def get_many(rows: RdictIter, keys: list[bytes], *, reverse: bool) -> Iterator[bytes]:
+def get_many(rows: RdictIter, _owner: Rdict | Snapshot, keys: list[bytes], *, reverse: bool) -> Iterator[bytes]:
     """Steps from key to key. After MAX_SKIPPED tombstones the iterator gives up and has no key, and a seek passes the rest."""
     key_here, value, step = rows.key, rows.value, rows.prev if reverse else rows.next
     positioned = False

@@ -150,6 +150,25 @@ def test_a_salvage_keeps_the_keys_behind_a_damaged_byte(lost, raftkv_node, tmp_p
     assert count_keys(node) > 450  # RocksDB skips the rest of the damaged block
 
 
+def test_a_salvage_loses_and_names_only_the_key_whose_large_value_is_damaged(raftkv_node, tmp_path):
+    (node,) = raftkv_node.nodes
+    raftkv_node.wait_until(lambda: put_keys(node, 5, 100_000) or "now has format 2" in node.log.read_text())
+    values = {b"/100000/%d" % number: os.urandom(100_000) for number in range(5)}  # each also has an intact earlier version
+    with BlockingClient(node.endpoint, timeout=60) as client:
+        for key, value in values.items():
+            client.put(key, value)
+        client.defragment()
+    node.process.terminate()
+    middle = values.pop(b"/100000/2")[50_000:50_020]
+    (file,) = (file for file in node.data.iterdir() if middle in file.read_bytes())
+    file.write_bytes(file.read_bytes().replace(middle, bytes(20)))
+    printed = restore(node, node.data.rename(tmp_path / "damaged"), "--salvage", "--allow-anonymous")
+    assert [line.split()[-1] for line in printed.splitlines() if "key lost" in line] == ["key=/100000/2"]
+    node.start()
+    with BlockingClient(node.endpoint, timeout=60) as client:
+        assert {kv.key: kv.value for kv in client.range("/", prefix=True).kvs} == values
+
+
 def test_a_salvage_applies_the_log_before_a_torn_write(raftkv_node, tmp_path):
     (node,) = raftkv_node.nodes
     put_keys(node, 50)

@@ -1,5 +1,9 @@
 """RocksDB reads given keys without walking the tombstones between them."""
 
+import os
+import subprocess
+import sys
+
 import pytest
 
 from raftkv.errors import StorageError
@@ -45,3 +49,25 @@ def test_the_iterator_gives_up_among_many_tombstones(engine):
 def test_a_missing_row_is_damage(engine):
     with pytest.raises(StorageError, match="cannot read"):
         list(engine.get_many(Table.LIVE, [b"000", b"009"]))
+
+
+SEEKS_AFTER_A_SNAPSHOT = """import sys
+from raftkv.server.storage.rocks import Batch, RocksEngine, Table
+engine, keys = RocksEngine(sys.argv[1]), [b"%03d" % number for number in range(100)]
+engine.write(Batch({Table.LIVE: dict.fromkeys(keys, b"v")}), sync=False)
+view = engine.view()
+read = eval(sys.argv[2])
+view.release()
+engine.stage().commit(Batch())
+print(len(list(read)))
+"""
+
+
+@pytest.mark.parametrize(
+    "read", ["engine.get_many(Table.LIVE, keys[::2])", "view.get_many(Table.LIVE, keys[::2])", "view.scan(Table.LIVE, b'050')"]
+)
+def test_a_read_outlasts_the_tables_that_a_snapshot_replaces(tmp_path, read):
+    command = [sys.executable, "-c", SEEKS_AFTER_A_SNAPSHOT, tmp_path / "data", read]
+    assert (
+        subprocess.check_output(command, env=os.environ | {"MALLOC_PERTURB_": "165"}) == b"50\n"
+    )  # glibc overwrites freed memory

@@ -130,10 +130,10 @@ def test_later_format_is_refused(path: Path) -> None:
     options = Options(raw_mode=True)
     families = {name: Options(raw_mode=True) for name in Rdict.list_cf(str(path), options) if name != "default"}
     database = Rdict(str(path), options=options, column_families=families)
-    database[b"format"] = b"2"
+    database[b"format"] = b"3"
     database.close()
     del database
-    with pytest.raises(StorageError, match="has format b'2'"):
+    with pytest.raises(StorageError, match="has format b'3'"):
         RocksEngine(path)
 
 

@@ -6,10 +6,12 @@ PERSISTENCE = "raftkv.server.raft.persistence"
 WRITER = "raftkv.server.replica.storage_writer"
 LOG = "raftkv.server.storage.log"
 ROCKS = "raftkv.server.storage.rocks"
+SHARED = "raftkv.server.storage.shared_values"
 THREAD = "raftkv.server.storage.thread"
 WAL = "raftkv.server.storage.wal"
 
 REPLICAS = ("tests:tests/server/replica/test_exactly_once.py", "sim")
+VALUES = ("tests:tests/server/storage/test_shared_values.py",)
 
 _one = OneEdit()
 
@@ -236,6 +238,114 @@ MUTANTS = (
         self._storage.submit(lambda: self._engine.write(early, sync=True), lambda _: None)
         """,
         REPLICAS,
+    ),
+    _one(
+        "D16a",
+        "a replaced row keeps its value",
+        SHARED,
+        "SharedValues._release_replaced",
+        "if key in uses]",
+        "if key in uses and batch.rows[table][key] is None]",
+        VALUES,
+    ),
+    _one(
+        "D16b",
+        "a truncation releases the row at its end",
+        SHARED,
+        "SharedValues._release_replaced",
+        "first <= key < end",
+        "first <= key <= end",
+        VALUES,
+    ),
+    _one(
+        "D16c",
+        "a snapshot leaves the values of the old state",
+        SHARED,
+        "SharedValues._release_replaced",
+        "if replaces_state and table.replicated:",
+        "if False:",
+        VALUES,
+    ),
+    _one(
+        "D16d",
+        "a value is deleted with its first reference",
+        SHARED,
+        "SharedValues._release",
+        "if not self._counts[number]:",
+        "self._value_changes[number] = None\nif not self._counts[number]:",
+        VALUES,
+    ),
+    _one(
+        "D16e",
+        "a KeyValue refers to a truncated entry",
+        SHARED,
+        "SharedValues._release",
+        "self._forget_entry(number)",
+        "pass",
+        VALUES,
+    ),
+    _one(
+        "D16f",
+        "an entry with the same beginning is taken for the value",
+        SHARED,
+        "SharedValues._find_in_log",
+        "entry.startswith(memoryview(row)[first:end], offset)",
+        "offset > 1",
+        VALUES,
+    ),
+    _one(
+        "D16g",
+        "a reference loses the lease",
+        SHARED,
+        "SharedValues._add_version",
+        "+ row[:first] + row[end:]",
+        "+ row[:first]",
+        VALUES,
+    ),
+    _one(
+        "D16h",
+        "numbers of values begin again after a restart",
+        SHARED,
+        "SharedValues.__init__",
+        'self._last = int.from_bytes(number, "big")',
+        "self._last = 1",
+        VALUES,
+    ),
+    _one(
+        "D16i",
+        "a mass deletion deletes values before their references",
+        "raftkv.server.storage.journal",
+        "parts_of",
+        "not table.replicated",
+        "table.replicated",
+        VALUES,
+    ),
+    _one(
+        "D16j",
+        "a scan reads the values of a later state",
+        ROCKS,
+        "RocksEngine._in_one_state",
+        "self._database.latest_sequence_number() == before",
+        "True",
+        VALUES,
+    ),
+    _one(
+        "D16k",
+        "references are written in format 1",
+        ROCKS,
+        "RocksEngine._separate",
+        "self._write_step(self._families, Batch(), {_FORMAT_KEY: self._format})",
+        "pass",
+        VALUES,
+    ),
+    _one(
+        "D17",
+        "format 2 begins beside a member of the last release",
+        "raftkv.server.replica.replica",
+        "Replica._is_upgrade_finished",
+        "self.known_commands.by_all(CLAIM, is_in_log=False)",
+        "self.known_commands.by_quorum(CLAIM)",
+        ("tests:tests/surface/test_mixed_formats.py",),
     ),
 )
 

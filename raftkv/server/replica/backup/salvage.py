@@ -1,6 +1,7 @@
 """Builds a consistent store from the keys that are left in a damaged data directory (`raftkv snapshot restore --salvage`).
 
 LIVE and HISTORY both have each value, and reach their table files at different times. So a key gets the newer version of the two.
+A large value is stored once. If it is damaged, its key is left out and named: an earlier version would pass for the newest.
 If the tables are complete, the committed entries of the log are applied first, because the last ones may not have reached them.
 That needs a write-ahead log which ends at its first broken record. Intact ones may follow it, so an uncut copy is read as well.
 Nothing else is kept: a user or a lease whose deletion is lost would look valid.
@@ -19,6 +20,8 @@ import structlog
 
 from raftkv.errors import SnapshotFileError, StorageError
 from raftkv.pb.kv import KeyValue
+from raftkv.pb.rpc import Compare
+from raftkv.server.encoding.kv import compared_number
 from raftkv.server.replica.backup.etcd_import import BATCH_BYTES
 from raftkv.server.state.auth.store import ENABLED_ROW
 from raftkv.server.state.jobs import rules
@@ -33,6 +36,7 @@ from raftkv.server.storage.overlay import Overlay
 from raftkv.server.storage.recovery import cut_log
 from raftkv.server.storage.remains import Remains, copy_remains
 from raftkv.server.storage.rocks import RocksEngine
+from raftkv.server.storage.shared_values import row_head
 
 log = structlog.get_logger(__name__)
 
@@ -44,7 +48,9 @@ class _Version(NamedTuple):
     key: bytes
     revision: int
     encoded: bytes
-    """The KeyValue; empty for a deletion."""
+    """The KeyValue, or a reference to it; empty for a deletion."""
+    copy: int
+    """The position of its database."""
 
 
 def salvage_keys(source: Path, engine: Engine, scratch: Path, *, allow_anonymous: bool) -> None:
@@ -119,26 +125,35 @@ def _apply_log(engine: Engine) -> None:
             return
 
 
-def _versions(remains: Remains) -> Iterator[_Version]:
-    live = (_Version(key, KeyValue.FromString(encoded).mod_revision, encoded) for key, encoded in remains.rows(Table.LIVE))
+def _versions(remains: Remains, copy: int) -> Iterator[_Version]:
+    live = (_Version(key, compared_number(row_head(row), key, Compare.MOD), row, copy) for key, row in remains.rows(Table.LIVE))
     history = (
-        _Version(layout.decode_key(row), layout.decode_revision(row)[0], encoded)
+        _Version(layout.decode_key(row), layout.decode_revision(row)[0], encoded, copy)
         for row, encoded in remains.rows(Table.HISTORY)
     )
     return iter(heapq.merge(live, history))
 
 
-def _newest_versions(copies: list[Remains]) -> Iterator[_Version]:
-    for _, versions in groupby(heapq.merge(*map(_versions, copies)), key=lambda version: version.key):
-        yield max(versions)
+def _newest_versions(copies: list[Remains]) -> Iterator[tuple[bytes, int, bytes | None]]:
+    """Yields key, revision and KeyValue; None if its value is damaged."""
+    merged = heapq.merge(*(_versions(remains, copy) for copy, remains in enumerate(copies)))
+    for key, versions in groupby(merged, key=lambda version: version.key):
+        newest: list[_Version] = []
+        for version in versions:  # by revision
+            newest = [*newest, version] if newest and newest[0].revision == version.revision else [version]
+        whole = [copies[version.copy].whole(version.encoded) for version in newest]
+        yield key, newest[0].revision, max((row for row in whole if row is not None), default=None)
 
 
-def _write(versions: Iterator[_Version], engine: Engine) -> None:
+def _write(versions: Iterator[tuple[bytes, int, bytes | None]], engine: Engine) -> None:
     batch = Batch()
-    keys = leased = size = written = 0
+    keys = leased = lost = size = written = 0
     newest = 1
     for key, revision, encoded in versions:
         newest = max(newest, revision)
+        if encoded is None:
+            log.warning("key lost: its value is damaged or missing", key=key.decode(errors="backslashreplace"))
+            lost += 1
         if not encoded:
             continue
         if KeyValue.FromString(encoded).lease:
@@ -162,4 +177,5 @@ def _write(versions: Iterator[_Version], engine: Engine) -> None:
         "and jobs are not kept, so authentication is off",
         keys=keys,
         dropped_keys_with_lease=leased,
+        keys_with_damaged_value=lost,
     )
