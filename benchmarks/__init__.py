@@ -8,6 +8,7 @@
       failover        time from the loss of the leader to the next acknowledged write
       old_store       CPU time and memory of requests on large values, many versions and after churn (aged_store)
       large_store     one node with a large store: loading, a snapshot, a compaction, a start
+      large_values    puts of 4 KB to 1 MB between compactions, and reads of them after a restart
       coordination    events for many watchers, a lock passed between clients, writes while many leases expire
       saturation      latency at fixed request rates
       figures         samples -> medians and ratios, without I/O

@@ -19,6 +19,7 @@ from benchmarks.failover import run_failovers
 from benchmarks.figures import BASELINE, REFERENCE, Figures
 from benchmarks.keepalives import run_keepalives
 from benchmarks.large_store import run_large_store
+from benchmarks.large_values import VALUE_SIZES, run_large_values
 from benchmarks.latency import run_latency
 from benchmarks.load import Load, LoadFailedError, ToolMissingError, build
 from benchmarks.old_store import REQUESTS, STORES, Cells, old_store_report, run_old_store
@@ -56,9 +57,11 @@ PARTS = (
     "failover",
     "latency",
     "store",
+    "large",
     "old",
     "offered",
 )
+PARTS_WITHOUT_GO = {"old", "keepalives", "latency", "large"}
 
 EXAMPLES = """\
 examples:
@@ -82,6 +85,9 @@ class RunSize:
     kills: int = 10
     keys: int = 1_000_000
     rates: tuple[int, ...] = (500, 1000, 2000, 3000, 4000, 6000, 8000, 10_000, 12_000)
+    value_sizes: tuple[int, ...] = VALUE_SIZES
+    passes: int = 8
+    """How often the part `large` writes each key."""
     old_rounds: int = 1
     """Rounds of the old store. Each takes several samples of a cell."""
     cells: Cells = field(default_factory=Cells)
@@ -92,6 +98,7 @@ class RunSize:
         settings = {
             "failover": f"{self.kills} losses each way",
             "store": f"{rounds}; {keys}",
+            "large": f"{rounds}; each key written {self.passes} times",
             "old": f"Rounds: {self.old_rounds}; N = {self.cells.size}",
             "offered": f"One round; each rate for {seconds}",
             "storm": rounds,
@@ -102,7 +109,14 @@ class RunSize:
 
 
 QUICK = RunSize(
-    rounds=1, seconds=2.0, clients=(1, 100), kills=3, keys=100_000, rates=(500, 2000, 4000, 8000), cells=Cells(size=20)
+    rounds=1,
+    seconds=2.0,
+    clients=(1, 100),
+    kills=3,
+    keys=100_000,
+    passes=2,
+    rates=(500, 2000, 4000, 8000),
+    cells=Cells(size=20),
 )
 
 
@@ -116,7 +130,7 @@ def main() -> int:
         else [etcd_cluster(options.etcd) if options.etcd and name == REFERENCE else TARGETS[name] for name in options.targets]
     )
     try:
-        load = Load(PROGRAM) if set(options.parts) <= {"old", "keepalives", "latency"} else build(PROGRAM)  # these need no Go
+        load = Load(PROGRAM) if set(options.parts) <= PARTS_WITHOUT_GO else build(PROGRAM)
     except ToolMissingError as error:
         sys.stderr.write(f"{error}\n")
         return 2
@@ -149,6 +163,9 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--rounds", type=int, help="number of rounds (default 3; quick and old store 1)")
     parser.add_argument("--seconds", type=float, help="duration of each workload (default 5, quick 2)")
     parser.add_argument("--keys", type=int, help="keys of the large store (default 1,000,000, quick 100,000)")
+    parser.add_argument(
+        "--value-sizes", nargs="+", type=_value_size, metavar="BYTES", help="of the part large (default 4000 100000 1000000)"
+    )
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS, help="what to measure (default: all)")
     parser.add_argument("--operations", nargs="+", choices=OPERATIONS, default=OPERATIONS, help="workloads of the rounds")
     parser.add_argument("--clients", nargs="+", type=int, help="numbers of clients in the rounds (default 1 100 500)")
@@ -186,6 +203,12 @@ def _old_size(text: str) -> int:
     return int(text)
 
 
+def _value_size(text: str) -> int:
+    if not text.isdecimal() or not 1 <= int(text) <= 1_500_000:  # the default limit of a request is 1.5 MiB
+        raise argparse.ArgumentTypeError("must be a number from 1 to 1500000")
+    return int(text)
+
+
 def _build_folder(text: str) -> str:
     """Returns the PYTHONPATH of a build or a checkout. Python would ignore a wrong folder, and run this build twice."""
     folder = Path(text).resolve()
@@ -203,6 +226,7 @@ def _size(options: argparse.Namespace) -> RunSize:
         clients=tuple(options.clients or size.clients),
         omitted=() if options.clients else size.omitted,
         keys=options.keys or size.keys,
+        value_sizes=tuple(options.value_sizes or size.value_sizes),
         old_rounds=options.rounds or size.old_rounds,
         cells=Cells(stores=options.stores, requests=options.requests, size=options.size or size.cells.size),
     )
@@ -225,6 +249,7 @@ def _measure(bench: Bench, size: RunSize, part: str, operations: Sequence[str]) 
         "failover": lambda: run_failovers(bench, kills=size.kills),
         "latency": lambda: run_latency(bench, rounds=rounds, seconds=seconds),
         "store": lambda: run_large_store(bench, keys=size.keys, rounds=rounds),
+        "large": lambda: run_large_values(bench, value_sizes=size.value_sizes, passes=size.passes, rounds=rounds),
         "old": lambda: run_old_store(bench, size.cells, rounds=size.old_rounds),
         "offered": lambda: run_saturation(bench, rates=size.rates, seconds=seconds),
     }

@@ -8,7 +8,7 @@ Every operation checks its answer, so that a target cannot be fast by being wron
 """
 
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from random import Random
@@ -194,22 +194,13 @@ class AgedStore:
 
     def _watch(self, start_revision: int, events: int, *, prev_kv: bool = False) -> int:
         seen = 0
-        with self._watch_stream(start_revision, prev_kv=prev_kv) as responses:
+        create = rpc.WatchCreateRequest(key=PREFIX, range_end=PREFIX_END, start_revision=start_revision, prev_kv=prev_kv)
+        with watch_stream(self._channel, create) as responses:
             for response in responses:
                 seen += len(response.events)
                 if seen >= events or response.canceled:
                     break
         return _expect(seen, events)
-
-    @contextmanager
-    def _watch_stream(self, start_revision: int, *, prev_kv: bool) -> Iterator[Iterable[rpc.WatchResponse]]:
-        create = rpc.WatchCreateRequest(key=PREFIX, range_end=PREFIX_END, start_revision=start_revision, prev_kv=prev_kv)
-        call: Any = self._channel.stream_stream("/etcdserverpb.Watch/Watch", None, rpc.WatchResponse.FromString)
-        responses = call(iter([rpc.WatchRequest(create_request=create).SerializeToString()]), timeout=TIMEOUT_S)
-        try:
-            yield responses
-        finally:
-            responses.cancel()
 
     def _range(self, key: bytes = PREFIX, **options: Any) -> Any:
         return self._ask(rpc.RangeRequest(key=key, range_end=PREFIX_END, **options))
@@ -222,6 +213,17 @@ class AgedStore:
 
     def _value(self) -> bytes:
         return self._rng.randbytes(self._shape.value_bytes)
+
+
+@contextmanager
+def watch_stream(channel: grpc.Channel, create: rpc.WatchCreateRequest) -> Iterator[Iterator[rpc.WatchResponse]]:
+    """Yields the responses of a watch on a stream of its own."""
+    call: Any = channel.stream_stream("/etcdserverpb.Watch/Watch", None, rpc.WatchResponse.FromString)
+    responses = call(iter([rpc.WatchRequest(create_request=create).SerializeToString()]), timeout=TIMEOUT_S)
+    try:
+        yield responses
+    finally:
+        responses.cancel()
 
 
 def _key(number: int) -> bytes:
