@@ -32,6 +32,9 @@ def test_an_upgrade_can_be_abandoned_until_it_is_finished_and_snapshots_pass_bot
         cluster.wait_until(
             lambda: node.log.read_text().count("snapshot installed") > snapshots, "it has a snapshot", watched=node
         )
+        compare()
+
+    def compare():
         write(3)
         hashes = set()
         for member in cluster.nodes:
@@ -64,4 +67,6 @@ def test_an_upgrade_can_be_abandoned_until_it_is_finished_and_snapshots_pass_bot
         first.process.start()
         assert first.process.wait_for_end(60) == 1
         assert "has format b'2 of raftkv 0.10'" in first.log.read_text()
-        restart(first, new)
+        first.process = new[first.name]
+        first.start()
+        compare()
