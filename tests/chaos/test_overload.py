@@ -1,6 +1,8 @@
 """Live runs with a large initial state, a throttled disk and noisy clients."""
 
-from raftkv_chaos.faults import LEADER
+import pytest
+
+from raftkv_chaos.faults import LEADER, MemberChange
 from raftkv_chaos.live.noisy_client import HABITS
 from raftkv_chaos.live.overload import NoisyClient, ThrottledDisk
 from raftkv_chaos.live.plan import NEMESES, draw
@@ -43,3 +45,12 @@ def test_an_overloaded_node_keeps_responding(tmp_path):
     assert verdicts["overload"]["counts"]["requests"]
     assert verdicts["ballast"]["counts"]["keys"] >= 250
     assert verdicts["large values"]["counts"]["writes"]
+
+
+@pytest.mark.exhaustive
+def test_a_replacement_of_a_member_waits_for_the_one_before_it(tmp_path):
+    faults = tuple(MemberChange(at_s=at_s, action="replace", node=node) for at_s, node in ((1.0, 1), (1.1, 2)))
+    (tmp_path / "faults.json").write_text(Schedule(faults, 3.0).to_json())
+    done = chaos(tmp_path / "run", "--time=3", f"--schedule={tmp_path / 'faults.json'}", "--workload=register")
+    passed(done, tmp_path / "run")
+    assert "n2 replaced" in done.stdout + done.stderr

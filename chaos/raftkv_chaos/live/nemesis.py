@@ -73,6 +73,7 @@ class LiveNemesis:
         self._print = log
         self.spans: list[FaultSpan] = []
         self.skipped: dict[str, str] = {}
+        self._replacing = asyncio.Lock()
         self._unfinished_replacements: list[LiveNode] = []
         """Members whose replacement timed out; the operator tries again."""
         self._actions: dict[type[Fault], Action] = {
@@ -291,9 +292,10 @@ class LiveNemesis:
     # --- members
 
     async def _member(self, fault: MemberChange, until: float) -> None:
-        # A replacement that timed out comes first, because the cluster is not healthy enough to remove another member.
-        node = self._unfinished_replacements[0] if self._unfinished_replacements else self._node(fault.node)
-        await self._replace(node, MEMBER_TIMEOUT_S)
+        async with self._replacing:  # a slow replacement may outlast its time in the schedule
+            # A replacement that timed out comes first, because the cluster is not healthy enough to remove another member.
+            node = self._unfinished_replacements[0] if self._unfinished_replacements else self._node(fault.node)
+            await self._replace(node, MEMBER_TIMEOUT_S)
         await self._wait(until)
 
     async def _replace(self, node: LiveNode, seconds: float) -> bool:

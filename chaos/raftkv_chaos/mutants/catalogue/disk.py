@@ -345,7 +345,7 @@ MUTANTS = (
         "Replica._is_upgrade_finished",
         "self.known_commands.by_all(CLAIM, is_in_log=False)",
         "self.known_commands.by_quorum(CLAIM)",
-        ("tests:tests/surface/test_mixed_formats.py",),
+        ("tests:tests/server/replica/test_known_commands.py",),
     ),
 )
 
