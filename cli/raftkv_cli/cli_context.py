@@ -8,7 +8,7 @@ import shutil
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache, wraps
 from math import inf
 from typing import TYPE_CHECKING, Any, BinaryIO, Concatenate
@@ -27,12 +27,22 @@ if TYPE_CHECKING:
 
     from raftkv.client import Client, TLSConfig
 
+MAX_RESPONSE_BYTES = 2**31 - 1
+"""The maximum of protobuf, as in etcdctl."""
+
 
 @dataclass(frozen=True, slots=True)
 class CliContext:
     """The connection settings and output format of one command line."""
 
     settings: GlobalSettings
+    max_response_bytes: int = MAX_RESPONSE_BYTES
+
+    def paging(self) -> CliContext:
+        """The context for a command that repeats a read with fewer keys if its response is too large, which bounds its memory."""
+        from raftkv.client.client import MAX_MESSAGE_BYTES
+
+        return replace(self, max_response_bytes=MAX_MESSAGE_BYTES)
 
     def client(self, *endpoints: str, lasting: bool = False) -> Client:
         """A client for `endpoints`; default: those of --endpoints. `lasting`: it retries without a time limit."""
@@ -48,6 +58,7 @@ class CliContext:
             password=password,
             password_file=settings.password_file,
             tls=self.tls(),
+            max_message_bytes=self.max_response_bytes,
             wait_for_ready=lasting,  # a user at a terminal should see at once that no endpoint listens
         )
 
@@ -77,11 +88,14 @@ class CliContext:
         self.client()
         return spinner(what)
 
-    def show(self, response: PrintableResponse, *, values_only: bool = False, count_only: bool = False) -> None:
-        """Prints a response in the format of --write-out."""
+    def style(self, *, values_only: bool = False, count_only: bool = False) -> OutputStyle:
+        """The options of the output format for stdout."""
         width = shutil.get_terminal_size().columns if sys.stdout.isatty() else sys.maxsize
-        style = OutputStyle(hex=self.settings.hex, values_only=values_only, count_only=count_only, width=width)
-        self.write(render(self.settings.write_out, response, style))
+        return OutputStyle(hex=self.settings.hex, values_only=values_only, count_only=count_only, width=width)
+
+    def show(self, response: PrintableResponse) -> None:
+        """Prints a response in the format of --write-out."""
+        self.write(render(self.settings.write_out, response, self.style()))
 
     def write(self, output: bytes) -> None:
         """Writes bytes to stdout. A terminal gets escapes in place of control characters."""

@@ -170,7 +170,9 @@ def _describe_error(error: Exception) -> tuple[str, int]:
         case ConfigError():
             return str(error), USAGE
         case RaftKVError():
-            return str(error) or type(error).__name__, FAILED
+            from raftkv.client.transport.exchange import LIMIT_ADVICE  # it names an argument of the Python client
+
+            return str(error).replace(LIMIT_ADVICE, "") or type(error).__name__, FAILED
         case OSError():
             return _describe_os_error(error), FAILED
         case UnicodeError():  # its repr has the whole text, which may contain passwords

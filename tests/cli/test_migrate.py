@@ -1,7 +1,6 @@
 """A live etcd, moved to raftkv."""
 
 import signal
-from functools import partialmethod
 from pathlib import Path
 
 import pytest
@@ -273,7 +272,7 @@ def test_values_that_exceed_the_limit_of_one_response_are_read_in_parts(start_cl
     source, target = start_cluster(EtcdCluster), start_cluster(RaftkvCluster)
     for number in range(20):
         put(source.nodes[0], b"%d" % number, bytes(1000))
-    monkeypatch.setattr(Client, "__init__", partialmethod(Client.__init__, max_message_bytes=4000))
+    monkeypatch.setattr("raftkv.client.client.MAX_MESSAGE_BYTES", 4000)
     assert invoke(migrate(source, target, "--cut-over")) == 0
     assert len(everything(target.nodes[0])) == 20
 

@@ -22,7 +22,6 @@ from raftkv_cli.streamed_output import StreamedOutput
 if TYPE_CHECKING:
     from raftkv.client import Client
 
-PAGE_NAMES = 5000
 CHARS_BEFORE = 30
 EXCERPT_CHARS = 100
 
@@ -67,7 +66,9 @@ def find(
 
     try:
         with StreamedOutput(cli, "searching", "kvs") as output:
-            cli.call(lambda client: _search(_pages(client, prefix, rev, values=values), expression, output, values=values))
+            cli.paging().call(
+                lambda client: _search(_pages(client, prefix, rev, values=values), expression, output, values=values)
+            )
     except BrokenPipeError:
         raise
     except PermissionDeniedError as error:
@@ -96,23 +97,13 @@ async def _search(
     output.finish({"header": header, "count": output.count})
 
 
-async def _pages(client: Client, prefix: bytes, revision: int, *, values: bool) -> AsyncIterator[rpc.RangeResponse]:
-    """Yields the keys of a prefix at one revision. Only pages with values need a limit that follows their size."""
-    from raftkv.recipes.requests import ALL_KEYS, prefix_end
-    from raftkv_cli.rate_quota import within_rate_quota
-    from raftkv_cli.transfer.pages import PagedReader
+def _pages(client: Client, prefix: bytes, revision: int, *, values: bool) -> AsyncIterator[rpc.RangeResponse]:
+    from raftkv.client.request import range_request
+    from raftkv.client.transport.method import RANGE
+    from raftkv_cli.transfer.pages import LARGE_PAGES, SMALL_PAGES, PagedReader
 
-    first, end = prefix or ALL_KEYS, prefix_end(prefix)
-    if values:
-        async for page in PagedReader(client).pages(first, end, revision):
-            yield page
-        return
-    while True:
-        page = await within_rate_quota(partial(client.range, first, end, limit=PAGE_NAMES, revision=revision, keys_only=True))
-        yield page
-        if not page.more:
-            return
-        first, revision = page.kvs[-1].key + b"\0", revision or page.header.revision
+    reader = PagedReader(partial(client.call, RANGE), SMALL_PAGES if values else LARGE_PAGES)
+    return reader.pages(range_request(prefix, prefix=True, revision=revision, keys_only=not values))
 
 
 def _text(data: bytes) -> str:

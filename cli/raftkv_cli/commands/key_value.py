@@ -1,6 +1,8 @@
 """`raftkv get`, `put`, `del` and `compact`."""
 
 import sys
+from collections.abc import AsyncIterator
+from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -9,6 +11,7 @@ from raftkv.pb import rpc
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
 from raftkv_cli.files import MAX_VALUE_BYTES, too_long
+from raftkv_cli.formats import render_range
 from raftkv_cli.options.parameter_types import BYTES, DURATION, LEASE, REVISION, WholeDuration
 from raftkv_cli.options.request_arguments import (
     ORDERS,
@@ -18,6 +21,7 @@ from raftkv_cli.options.request_arguments import (
     put_arguments,
     range_arguments,
 )
+from raftkv_cli.range_spool import RangeSpool
 
 if TYPE_CHECKING:
     from raftkv.client import Client
@@ -47,9 +51,7 @@ if TYPE_CHECKING:
 @click.option("--max-mod-rev", type=REVISION, default=0, help="Maximum revision of the last change.")
 @click.option("--min-create-rev", type=REVISION, default=0, help="Minimum revision of the creation.")
 @click.option("--max-create-rev", type=REVISION, default=0, help="Maximum revision of the creation.")
-@click.option(
-    "--stream", is_flag=True, help="Read the range in parts, which needs less memory on the member (etcd: 3.7 or newer)."
-)
+@click.option("--stream", is_flag=True, help="Read the range as one stream instead of in pages (etcd: 3.7 or newer).")
 @click.option("--print-value-only", is_flag=True, help="Print only values (simple format).")
 @click.option("--raw", is_flag=True, help="Print the exact bytes of one value, without a line end; fail if the key is missing.")
 @click.option("--order", type=click.Choice(list(ORDERS), case_sensitive=False), help="Sort order.  [default: ASCEND]")
@@ -82,19 +84,21 @@ def get(
     if max_staleness is not None and query["consistency"] != "s":
         raise click.UsageError("--max-staleness needs --consistency s")
     arguments = range_arguments(**query)
-    if stream:
-        response = cli.call(lambda client: _streamed(client, arguments, max_staleness))
-    else:
-        milliseconds = None if max_staleness is None else round(max_staleness * 1000)
-        response = cli.call(lambda client: client.range(**arguments, max_staleness_ms=milliseconds))
-    if not raw:
-        cli.show(response, values_only=print_value_only, count_only=arguments["count_only"])
-    elif len(response.kvs) == 1:
-        cli.write(response.kvs[0].value)
-    else:
-        raise click.ClickException(
-            f"--raw prints one value, but {len(response.kvs)} keys match" if response.kvs else "key not found"
-        )
+    with closing(RangeSpool()) as spool:
+        if stream:
+            cli.call(lambda client: spool.fill(_parts(client, arguments, max_staleness)))
+        else:
+            spool.read(cli, arguments, None if max_staleness is None else round(max_staleness * 1000))
+        if not raw:
+            style = cli.style(values_only=print_value_only, count_only=arguments["count_only"])
+            for output in render_range(cli.settings.write_out, spool.summary, spool.batches(), style):
+                cli.write(output)
+        elif spool.keys == 1:
+            cli.write(next(spool.batches())[0].value)
+        else:
+            raise click.ClickException(
+                f"--raw prints one value, but {spool.keys} keys match" if spool.keys else "key not found"
+            )
 
 
 @click.command(
@@ -196,16 +200,12 @@ def compact(cli: CliContext, /, *, revision: int, physical: bool) -> None:
     cli.write(b"compacted revision %d\n" % revision)
 
 
-async def _streamed(client: Client, arguments: RangeArguments, max_staleness: float | None) -> rpc.RangeResponse:
-    """Reads a range in parts and joins them."""
+def _parts(client: Client, arguments: RangeArguments, max_staleness: float | None) -> AsyncIterator[rpc.RangeResponse]:
     supported = ("key", "range_end", "prefix", "from_key", "limit", "revision", "serializable", "keys_only")
     if max_staleness is not None or any(value for name, value in arguments.items() if name not in supported):
         raise click.UsageError("--stream cannot be combined with --order, --sort-by, --count-only and revision filters")
     options: Any = {name: value for name, value in arguments.items() if name in supported}
-    whole = rpc.RangeResponse()
-    async for part in client.range_stream(**options):
-        whole.MergeFrom(part)
-    return whole
+    return client.range_stream(**options)
 
 
 def value_from_stdin() -> bytes:

@@ -137,8 +137,8 @@ async def _migrate(
         echo(f"Copied {keys} keys. Following the old cluster: stop its writers, then press Ctrl-C to cut over")
 
     with _about_old_cluster():
-        source = old.client()
-    async with source, cli.client() as target:
+        source = old.paging().client()
+    async with source, cli.paging().client() as target:
         bar = ProgressBar("copying")
         migration = Migration(source, target, bar.show)
         await migration.begin(await _first_contact(source))

@@ -3,6 +3,7 @@
 import sys
 from contextlib import nullcontext
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from select import PIPE_BUF
 from typing import TYPE_CHECKING, BinaryIO
@@ -57,10 +58,10 @@ def export(cli: CliContext, /, *, prefix: bytes, rev: int, output: Path) -> None
 
     if is_regular_file(output):
         with cleanup_on_stop():
-            result = cli.call(request)
+            result = cli.paging().call(request)
         cli.show(result)
     else:
-        click.echo(render(cli.settings.write_out, cli.call(request), OutputStyle()), nl=False, err=True)
+        click.echo(render(cli.settings.write_out, cli.paging().call(request), OutputStyle()), nl=False, err=True)
 
 
 @click.command(
@@ -129,7 +130,7 @@ def import_(
         if not staging.keys and not importer.counts.leased:
             click.echo("Warning: the input has no keys. If you expected some, check the command that wrote it.", err=True)
         with progress:
-            cli.call(request)
+            cli.paging().call(request)
         refused = importer.counts.overwritten and not overwrite
         if dry_run:
             changes = [("overwrite" if mod_revision else "create", key) for key, _, mod_revision in staging.changes()]
@@ -148,14 +149,17 @@ def _check_options(cli: CliContext) -> None:
 
 
 async def _export(client: Client, prefix: bytes, revision: int, file: BinaryIO) -> ExportResult:
-    from raftkv.client.request import key_range
+    from raftkv.client.request import range_request
+    from raftkv.client.transport.method import RANGE
     from raftkv_cli.transfer.pages import PagedReader
 
     read, exported, rest = 0, 0, b""
     progress = ProgressBar("exporting")
     try:
         with nullcontext() if file.isatty() else progress:
-            async for page in PagedReader(client).pages(*key_range(prefix, prefix=True), revision):
+            async for page in PagedReader(partial(client.call, RANGE)).pages(
+                range_request(prefix, prefix=True, revision=revision)
+            ):
                 revision = revision or page.header.revision
                 lines = [encode_line(each.key, each.value) for each in page.kvs if not each.lease]
                 rest = _write_into_a_line(file, rest + "".join(lines).encode())

@@ -10,6 +10,7 @@ from raftkv_cli.formats.printable import (
     Field,
     HealthList,
     OutputStyle,
+    PairBatches,
     Printable,
     PrintableResponse,
     StatusList,
@@ -23,7 +24,24 @@ _END: Field = ("", "")
 
 def render(response: PrintableResponse, style: OutputStyle) -> bytes:
     """Formats a response. An empty line follows each element of a list of members, alarms or endpoints."""
-    lines = (f'"{name}" : {value}' if name else "" for name, value in _fields(response))
+    return _text(_fields(response), style)
+
+
+def render_range(summary: rpc.RangeResponse, batches: PairBatches, style: OutputStyle) -> Iterator[bytes]:
+    """Formats a range in pieces."""
+    yield _text(header_fields(summary.header), style)
+    for pairs in batches:
+        yield _text(pair_fields(pairs, ""), style)
+    yield _text(_range_end(summary), style)
+
+
+def _range_end(response: rpc.RangeResponse) -> Iterator[Field]:
+    yield "More", _boolean(response.more)
+    yield "Count", response.count
+
+
+def _text(fields: Iterable[Field], style: OutputStyle) -> bytes:
+    lines = (f'"{name}" : {value}' if name else "" for name, value in fields)
     return "".join(f"{visible(line) if style.at_terminal else line}\n" for line in lines).encode("utf-8", "surrogateescape")
 
 
@@ -62,7 +80,7 @@ def _operation(response: rpc.RangeResponse | rpc.PutResponse | rpc.DeleteRangeRe
     match response:
         case rpc.RangeResponse():
             yield from pair_fields(response.kvs, "")
-            yield from (("More", _boolean(response.more)), ("Count", response.count))
+            yield from _range_end(response)
         case rpc.PutResponse():
             if response.HasField("prev_kv"):
                 yield from pair_fields([response.prev_kv], "Prev")

@@ -3,7 +3,7 @@
 import sys
 from abc import ABC, abstractmethod
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache
 from typing import Any
@@ -11,7 +11,7 @@ from typing import Any
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
-from raftkv.pb import rpc
+from raftkv.pb import kv, rpc
 from raftkv.pb.pool import is_repeated
 from raftkv_cli.formats.narrow import dropped_note, fitting
 from raftkv_cli.formats.terminal import visible
@@ -113,6 +113,9 @@ class Tabular(Printable):
 
 Field = tuple[str, int | str]
 """Name and value of a line in the format fields; two empty strings: an empty line."""
+
+PairBatches = Iterable[Sequence[kv.KeyValue]]
+"""The pairs of a range, in batches that are not empty."""
 
 PrintableResponse = (
     rpc.PutResponse

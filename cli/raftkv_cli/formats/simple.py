@@ -8,6 +8,7 @@ from raftkv_cli.formats.printable import (
     EndpointHealth,
     HealthList,
     OutputStyle,
+    PairBatches,
     Printable,
     PrintableResponse,
     StatusList,
@@ -19,8 +20,20 @@ from raftkv_cli.formats.terminal import visible_bytes
 
 def render(response: PrintableResponse, style: OutputStyle) -> bytes:
     """Formats a response as lines."""
-    lines = _lines(response, style)
-    return b"".join((visible_bytes(line, keep="\t") if style.at_terminal else line) + b"\n" for line in lines)
+    return _text(_lines(response, style), style)
+
+
+def render_range(summary: rpc.RangeResponse, batches: PairBatches, style: OutputStyle) -> Iterator[bytes]:
+    """Formats a range in pieces."""
+    yield render(summary, style)
+    for pairs in batches:
+        yield _text(pair_lines(pairs, style), style)
+
+
+def _text(lines: Iterable[bytes], style: OutputStyle) -> bytes:
+    if style.at_terminal:
+        lines = (visible_bytes(line, keep="\t") for line in lines)
+    return b"\n".join([*lines, b""])
 
 
 def unhealthy_line(item: EndpointHealth) -> str:

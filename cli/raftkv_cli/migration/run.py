@@ -15,8 +15,9 @@ from raftkv_cli.formats.terminal import echo
 from raftkv_cli.migration import MARKER
 from raftkv_cli.migration.leases import LeaseMirror
 from raftkv_cli.migration.plan import KeyChange, KeyRevisions, by_revision, put_order
-from raftkv_cli.migration.source import PAGE_KEYS, TOO_MUCH, SourceCluster
+from raftkv_cli.migration.source import PAGE_KEYS, SourceCluster
 from raftkv_cli.migration.target import TargetCluster, changed_by_client
+from raftkv_cli.transfer.pages import TOO_MUCH
 
 STEPS_AT_ONCE = 256
 """Number of revisions whose values are read at once while copying."""

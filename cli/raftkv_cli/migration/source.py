@@ -5,15 +5,14 @@ from collections.abc import Sequence
 from raftkv.client import Client
 from raftkv.client.recipe_methods import TimeLimitedKV
 from raftkv.client.request import Get
-from raftkv.errors import Code, RequestError
+from raftkv.errors import RequestError
 from raftkv.pb import kv, rpc
 from raftkv.recipes.requests import txn
 from raftkv_cli.migration.plan import KeyRevisions
+from raftkv_cli.transfer.pages import TOO_MUCH
 
 PAGE_KEYS = 5000
 VALUES_AT_ONCE = 64
-TOO_MUCH = (Code.RESOURCE_EXHAUSTED, Code.DEADLINE_EXCEEDED)
-"""After these errors a read is repeated with half of the keys, because the size of values is unknown before."""
 
 
 class SourceCluster:

@@ -19,6 +19,7 @@ import click
 
 from raftkv.client import Client
 from raftkv.client.request import ModRevision
+from raftkv.client.transport.method import RANGE
 from raftkv.errors import (
     Code,
     PermissionDeniedError,
@@ -31,7 +32,7 @@ from raftkv.errors import (
 from raftkv.pb import kv, rpc
 from raftkv_cli.progress import ProgressBar
 from raftkv_cli.rate_quota import within_rate_quota
-from raftkv_cli.transfer.pages import MAX_PAGE_KEYS, PAGE_BYTES, PagedReader
+from raftkv_cli.transfer.pages import SMALL_PAGES, PagedReader
 from raftkv_cli.transfer.records import InputError, Record, quote_key
 from raftkv_cli.transfer.staging import Row, Staging
 
@@ -101,12 +102,12 @@ class Importer:
 
     async def compare(self, client: Client) -> None:
         """Counts and stages the changes. Raises InputError for one that exceeds the request limit."""
-        counts, reader, done, largest = self.counts, PagedReader(client), 0, 0
+        counts, reader, done, largest = self.counts, PagedReader(partial(client.call, RANGE)), 0, 0
         if self._staging.keys > self._limits.txn_ops:
             first, last = self._staging.bounds()
             with suppress(PermissionDeniedError):
                 self._vacant = not (await client.range(first, last + b"\0", limit=1, keys_only=True)).kvs
-        for rows in _batches(self._staging.input(), Limits(PAGE_BYTES, MAX_PAGE_KEYS)):
+        for rows in _batches(self._staging.input(), Limits(SMALL_PAGES.bytes, SMALL_PAGES.keys)):
             found = await self._read(client, reader, [key for key, _, _ in rows])
             changes = []
             for key, value, _ in rows:
@@ -236,7 +237,7 @@ class Importer:
         wanted, last = set(keys), b""
         found: dict[bytes, kv.KeyValue] = {}
         with suppress(PermissionDeniedError):
-            async with aclosing(reader.pages(keys[0], keys[-1] + b"\0")) as pages:
+            async with aclosing(reader.pages(rpc.RangeRequest(key=keys[0], range_end=keys[-1] + b"\0"))) as pages:
                 async for page in pages:
                     found |= {each.key: each for each in page.kvs if each.key in wanted}
                     if not page.more:
