@@ -9,6 +9,8 @@ import re
 
 _ESCAPES = {'"': '\\"', "\\": "\\\\", "\a": "\\a", "\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\v": "\\v"}
 _SIZE_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
+_HIGH_DIGITS = bytes(range(256)).hex()[0::2].encode()
+_LOW_DIGITS = bytes(range(256)).hex()[1::2].encode()
 
 
 def quote(data: bytes | str) -> str:
@@ -34,7 +36,10 @@ def _escaped(character: str) -> str:
 
 def hex_escaped(data: bytes) -> bytes:
     r"""Formats every byte as \xNN."""
-    return "".join(f"\\x{byte:02x}" for byte in data).encode()
+    escaped = bytearray(rb"\x00") * len(data)
+    escaped[2::4] = data.translate(_HIGH_DIGITS)
+    escaped[3::4] = data.translate(_LOW_DIGITS)
+    return bytes(escaped)
 
 
 def duration(seconds: float) -> str:
