@@ -1,17 +1,10 @@
 """The bound on the memory of a search. States have any size, so it measures the process."""
 
-import re
-import resource
-from collections.abc import Iterator
-from contextlib import suppress
-from pathlib import Path
-
 from raftkv.clock import Clock, SystemClock
+from raftkv.memory import available_bytes
 
 INTERVAL_S = 0.01
 """Between two measurements. A search allocates a few megabytes in that time."""
-_CGROUP_FILES = {"": ("memory.max", "memory.current"), "memory": ("memory.limit_in_bytes", "memory.usage_in_bytes")}
-"""The limit and the usage, by the controller's name in version 2 and in version 1."""
 
 
 class MemoryLimit:
@@ -46,32 +39,3 @@ class MemoryLimit:
     def for_another_process(self) -> MemoryLimit:
         """Returns a copy that has measured nothing."""
         return MemoryLimit(self._max_bytes, processes=self._processes)
-
-
-def available_bytes(root: Path = Path("/")) -> int:
-    """Returns what this process can still allocate: on the machine, in its container, and within `ulimit -v` and `-d`."""
-    import psutil  # noqa: PLC0415  (as above)
-
-    left = [psutil.virtual_memory().available, *_left_in_cgroups(root)]
-    used = psutil.Process().memory_info()
-    for kind, size in ((resource.RLIMIT_AS, used.vms), (resource.RLIMIT_DATA, getattr(used, "data", 0))):
-        limit, _ = resource.getrlimit(kind)
-        if limit != resource.RLIM_INFINITY:
-            left.append(limit - size)
-    return max(0, min(left))
-
-
-def _left_in_cgroups(root: Path) -> Iterator[int]:
-    with suppress(OSError):
-        for line in (root / "proc/self/cgroup").read_text().splitlines():
-            _, controller, group = line.split(":", 2)
-            if controller not in _CGROUP_FILES:
-                continue
-            for each in (Path(group), *Path(group).parents):  # a container has its own group at the root of the mount
-                folder = root / f"sys/fs/cgroup/{controller}/{each}"
-                with suppress(OSError, ValueError):  # the limit may be "max"
-                    limit, usage = (int((folder / name).read_text()) for name in _CGROUP_FILES[controller])
-                    cached = re.findall(
-                        r"^(?:total_)?(?:in)?active_file (\d+)", (folder / "memory.stat").read_text(), re.MULTILINE
-                    )
-                    yield limit - usage + sum(map(int, cached[-2:]))  # the kernel evicts these files first
