@@ -207,7 +207,12 @@ class ServerConfig:
     )
     max_response_bytes: int = _option(
         256 * 1024 * 1024,
-        "Maximum size of the keys and values that a transaction, a delete or an update returns. A plain range has no limit.",
+        "Maximum size of the keys and values that a transaction, a delete or an update returns.",
+    )
+    max_range_bytes: int = _option(
+        0,
+        "Maximum size of the keys and values that a read returns; through the JSON gateway, a sixth of it. 0: half of the "
+        "memory that is available at the start, and at least 256 MiB. A response is limited to 2 GiB in any case.",
     )
     max_txn_ops: int = _option(128, "Maximum number of operations in a transaction.")
     max_jobs: int = _option(10_000, "Maximum number of training jobs that the cluster keeps; the same on all members.")
@@ -366,6 +371,7 @@ class ServerConfig:
         "quota_backend_bytes": "B",
         "max_request_bytes": "B",
         "max_response_bytes": "B",
+        "max_range_bytes": "B",
     }
     """Times and sizes that are whole numbers, with their units. As text they may have other units."""
 
@@ -421,6 +427,8 @@ class ServerConfig:
             yield f"--max-request-bytes: {size} means {size} bytes; did you mean {size}MiB?"
         if (size := self.max_response_bytes) <= 2048:
             yield f"--max-response-bytes: {size} means {size} bytes; did you mean {size}MiB?"
+        if 0 < (size := self.max_range_bytes) <= 2048:
+            yield f"--max-range-bytes: {size} means {size} bytes; did you mean {size}MiB?"
         if (timeout := self.election_timeout) < 50:
             yield f"--election-timeout: {timeout} means {timeout} milliseconds; did you mean {timeout}s?"
         if self.auto_compaction_mode == "periodic" and (kept := self.auto_compaction_retention).isdigit() and int(kept) >= 1000:
@@ -464,6 +472,8 @@ class ServerConfig:
         for limit in self.POSITIVE:
             if getattr(self, limit) <= 0:
                 raise ConfigError(f"--{_flag(limit)}: must be positive, not {getattr(self, limit)}")
+        if self.max_range_bytes < 0:
+            raise ConfigError(f"--max-range-bytes: must not be negative, not {self.max_range_bytes}")
         for duration in self.DURATIONS:
             _ = self.seconds(duration)
         self._check_auth()

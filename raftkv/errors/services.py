@@ -104,10 +104,16 @@ class WriteTooCostlyError(RequestError):
 
 
 class ResponseTooLargeError(RequestError):
-    """The response would be larger than --max-response-bytes. The request has changed nothing."""
+    """The response would be larger than a limit of the member. The request has changed nothing."""
 
     code = Code.RESOURCE_EXHAUSTED
     text = "raftkv: response is too large, nothing was changed: read fewer keys at a time, or raise --max-response-bytes"
+
+
+class RangeTooLargeError(ResponseTooLargeError):
+    """The keys and values of a read would be larger than the member's --max-range-bytes."""
+
+    text = "raftkv: range is too large for one response: read it in pages, each with a limit, or raise --max-range-bytes"
 
 
 class AppliedResponseTooLargeError(AnswerNotKeptError):

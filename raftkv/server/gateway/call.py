@@ -41,6 +41,8 @@ LARGE_BYTES: Final = 32 * 1024
 """Larger messages are converted in a thread, because they would block the event loop for a millisecond or more."""
 JSON_GROWTH: Final = 2
 """Maximum size of a JSON request relative to its message. Base64 adds a third."""
+RESPONSE_COPIES: Final = 6
+"""A response exists as pieces, joined, decoded, and as JSON in parts, joined and encoded."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -287,7 +289,7 @@ class JsonRequestIterator:
 
 def new_call(path: str, request: BaseRequest) -> Call:
     """Returns a call with the client's address and connection, and without metadata."""
-    return Call(path, peer=_peer(request), client=connected_client(request))
+    return Call(path, peer=_peer(request), client=connected_client(request), response_copies=RESPONSE_COPIES)
 
 
 def connected_client(request: BaseRequest) -> ConnectedClient | None:

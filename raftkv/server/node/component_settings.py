@@ -5,6 +5,7 @@ from pathlib import Path
 from raftkv import __version__
 from raftkv.clock import unix_time
 from raftkv.config import ServerConfig, parse_duration
+from raftkv.memory import available_bytes
 from raftkv.server.http2.options import ServerOptions
 from raftkv.server.raft.config import Config as RaftConfig
 from raftkv.server.replica.components import ReplicaSettings
@@ -23,6 +24,8 @@ fifth less CPU than 512. Slow links get more (raftkv.server.replica.flow_control
 """
 MAX_APPEND_BYTES = 256 * 1024
 """With MAX_APPENDS, this limits what a leader reads from disk at once for a follower that is behind to some milliseconds."""
+MIN_DEFAULT_RANGE_BYTES = 256 * 1024 * 1024
+"""Memory may be short only during the start. With this limit, the largest value still passes the gateway."""
 NEVER_S = 365 * 86_400.0
 """The keepalive interval if pings are disabled."""
 REQUEST_TIMEOUT_S = 5.0
@@ -63,7 +66,18 @@ def replica_settings(config: ServerConfig, identity: Identity) -> ReplicaSetting
 
 def limits(config: ServerConfig) -> Limits:
     """Returns the limits of requests."""
-    return Limits(max_request_bytes=config.max_request_bytes, max_txn_ops=config.max_txn_ops)
+    return Limits(
+        max_request_bytes=config.max_request_bytes,
+        max_txn_ops=config.max_txn_ops,
+        max_range_bytes=config.max_range_bytes or _default_range_bytes(),
+    )
+
+
+def _default_range_bytes() -> int:
+    try:
+        return max(MIN_DEFAULT_RANGE_BYTES, available_bytes() // 2)
+    except OSError:  # without /proc
+        return Limits().max_range_bytes
 
 
 def watch_settings(config: ServerConfig) -> WatchSettings:

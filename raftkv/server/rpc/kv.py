@@ -10,7 +10,16 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from raftkv.errors import NotAllowedError, RequestTooLargeError, StoppedError, StorageError, TooStaleError, WriteTooCostlyError
+from raftkv.errors import (
+    NotAllowedError,
+    RangeTooLargeError,
+    RequestTooLargeError,
+    ResponseTooLargeError,
+    StoppedError,
+    StorageError,
+    TooStaleError,
+    WriteTooCostlyError,
+)
 from raftkv.pb import rpc
 from raftkv.reply import Reply
 from raftkv.server.encoding.kv import is_plain_get
@@ -36,6 +45,8 @@ from raftkv.server.state.quotas.claims import claimed_item
 
 ROUND_TIMEOUT_S = 1.0
 """How long a read of bounded staleness waits for a ReadIndex round, beyond the measured latency."""
+MAX_RANGE_BYTES = 2**31 - 1
+"""The largest message of protobuf, and the largest response that etcd sends or Kubernetes accepts."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,6 +55,7 @@ class Limits:
 
     max_request_bytes: int = 1536 * 1024
     max_txn_ops: int = 128
+    max_range_bytes: int = MAX_RANGE_BYTES
 
 
 class KVService:
@@ -87,9 +99,14 @@ class KVService:
         if is_plain_get(call.body, request.key):
             return self.consistent(lambda: self._get(request, call), call, serializable=request.serializable)
         check_range(request)
-        store = self._replica.store
+        store, limit = self._replica.store, self._range_limit(call)
         rows = store.estimate_rows(request)
-        return self._read(lambda pieces: store.range(request, pieces), request, call, rows, serializable=request.serializable)
+        return self._read(
+            lambda pieces: store.range(request, pieces, limit), request, call, rows, serializable=request.serializable
+        )
+
+    def _range_limit(self, call: Call) -> int:
+        return min(self._limits.max_range_bytes // call.response_copies, MAX_RANGE_BYTES)
 
     def _get(self, request: rpc.RangeRequest, call: Call) -> bytes:
         """Reads a single key, and builds the response from the stored bytes."""
@@ -166,9 +183,17 @@ class KVService:
 
     def _read_txn(self, request: rpc.TxnRequest, call: Call) -> Reply[Any]:
         store, limit = self._replica.store, self._replica.settings.max_response_bytes
+        refusal: type[ResponseTooLargeError] = ResponseTooLargeError
+        range_limit = self._range_limit(call)
+        if range_limit < limit:
+            limit, refusal = range_limit, RangeTooLargeError
         rows = sum([store.estimate_rows(operation.request_range) for operation in [*request.success, *request.failure]])
         return self._read(
-            lambda pieces: store.read_txn(request, pieces, limit), request, call, rows, serializable=is_serializable(request)
+            lambda pieces: store.read_txn(request, pieces, limit, refusal),
+            request,
+            call,
+            rows,
+            serializable=is_serializable(request),
         )
 
     def _is_plain_txn(self, encoded: bytes) -> bool:

@@ -95,6 +95,8 @@ class Call:
     """Set for BIDI calls."""
     client: ConnectedClient | None = None
     """The connection that the call came on."""
+    response_copies: int = 1
+    """The memory that the transport needs for a response, as a multiple of its encoded size."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from raftkv.server.replica.backend_quota import BackendQuota
 from raftkv.server.rpc.kv import KVService, Limits
 from raftkv.server.rpc.method import Call
 from raftkv.server.state.command import DELETE_RANGE, TXN, UPDATE, body
-from raftkv.server.state.mvcc import response_data
+from raftkv.server.state.mvcc import finish, read_view, response_data
 from raftkv.server.storage.engine import Table
 from raftkv_chaos.rigs import replicas
 from raftkv_chaos.rigs.replicas import simulate, until
@@ -52,9 +52,9 @@ def propose(node, request, request_id=None):
     return node.replica.propose(body(command, request.SerializeToString()), request_id)
 
 
-async def call(node, request):
+async def call(node, request, **limits):
     """Sends a request through the service KV."""
-    service = KVService(node.replica, BackendQuota(None, lambda: 0, lambda: None), Limits(), None)
+    service = KVService(node.replica, BackendQuota(None, lambda: 0, lambda: None), Limits(**limits), None)
     handler, kind = (
         (service.txn, rpc.TxnResponse) if isinstance(request, rpc.TxnRequest) else (service.range, rpc.RangeResponse)
     )
@@ -153,7 +153,29 @@ def test_a_read_above_the_limit_is_refused_before_it_is_built(monkeypatch):
     simulate(scenario, count=1, max_response_bytes=50_000_000)
 
 
-def test_a_plain_range_has_no_limit_and_a_transaction_within_the_limit_is_whole():
+def test_a_range_is_measured_on_its_own_view_and_refused_before_it_is_built(monkeypatch):
+    monkeypatch.setattr(response_data, "MAX_UNMEASURED_BYTES", 0)
+    monkeypatch.setattr(read_view, "SLICE_BYTES", len(VALUE))
+
+    async def scenario(cluster):
+        node, _ = await filled(cluster)
+        size = sum(each.ByteSize() for each in (await call(node, EVERYTHING)).kvs)
+        tracemalloc.start()
+        try:
+            with pytest.raises(errors.RangeTooLargeError):
+                await call(node, EVERYTHING, max_range_bytes=size - 1)
+            assert tracemalloc.get_traced_memory()[1] < size / 2
+        finally:
+            tracemalloc.stop()
+        pieces = []
+        reading = node.replica.store.range(EVERYTHING, pieces, size)
+        await node.put("k later", VALUE)
+        assert finish(reading).count == len(rpc.RangeResponse.FromString(b"".join(pieces)).kvs) == KEYS
+
+    simulate(scenario, count=1)
+
+
+def test_the_limit_of_transactions_spares_a_plain_range_and_a_transaction_within_it_is_whole():
     async def scenario(cluster):
         node, _ = await filled(cluster)
         listed = await call(node, EVERYTHING)

@@ -239,10 +239,10 @@ ANSWERS = (
         "a long read returns the revision at its end instead of its start",
         READABLE_STORE,
         "ReadableStore.range",
-        "return begin(_range(read_view, request, pieces))",
+        "return begin(_range(read_view, request, pieces, limit))",
         """
         def labelled() -> SlicedWork[RangeResponse]:
-            answer = yield from _range(read_view, request, pieces)
+            answer = yield from _range(read_view, request, pieces, limit)
             answer.header.revision = self.revision
             return answer
 

@@ -10,7 +10,7 @@
 
 from collections.abc import Callable, Generator
 
-from raftkv.errors import CompactedError
+from raftkv.errors import CompactedError, RangeTooLargeError
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import RangeRequest, RangeResponse
 from raftkv.pb.space import MeasureSpaceRequest, MeasureSpaceResponse
@@ -30,6 +30,9 @@ from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import Overlay
 
 _STATE, _LIVE, _REVISIONS = Table.STATE, Table.LIVE, Table.REVISIONS
+
+UNMEASURED_SHARE = 16
+"""A range is measured before it holds more than its limit divided by this. So ranges that are refused take little memory."""
 
 
 def stamp_of_row(key: bytes, encoded: bytes) -> int:
@@ -91,19 +94,29 @@ class ReadableStore:
 
     # --- reads --------------------------------------------------------------------------------------------------------
 
-    def range(self, request: RangeRequest, pieces: list[bytes] | None = None) -> RangeResponse | SlicedWork[RangeResponse]:
+    def range(
+        self, request: RangeRequest, pieces: list[bytes] | None = None, limit: int = UNLIMITED
+    ) -> RangeResponse | SlicedWork[RangeResponse]:
         """Executes a Range request on the current state.
 
         If `pieces` is given, the keys of a long response are encoded and appended to it, slice by slice. The result has
         all other fields. The pieces followed by the encoded result are the encoded response.
+
+        Raises RangeTooLargeError if a range of keys has more than `limit` bytes. With a limit it needs `pieces`.
         """
         self.operations.ranges += 1
         read_view = self.read_view()
-        response, data = RangeResponse(), ResponseData()
+        response = RangeResponse()
         if not request.range_end:
-            read_key(read_view, request, response, data)
-        elif not read_few(read_view, request, response, data):
-            return begin(_range(read_view, request, pieces))
+            read_key(read_view, request, response, ResponseData())
+            return response
+        if self.size_in_use <= limit:
+            limit = UNLIMITED  # no range is larger than the store, so none is read twice
+        data = ResponseData(limit, min_keep=limit)
+        if not read_few(read_view, request, response, data):
+            return begin(_range(read_view, request, pieces, limit))
+        if data.exceeded:
+            raise RangeTooLargeError
         return response
 
     def estimate_rows(self, request: RangeRequest) -> int:
@@ -222,15 +235,24 @@ def _released[T](read_view: ReadView, work: SlicedWork[T]) -> SlicedWork[T]:
         read_view.release()
 
 
-def _range(read_view: ReadView, request: RangeRequest, pieces: list[bytes] | None) -> SlicedWork[RangeResponse]:
-    response = RangeResponse()
+def _range(read_view: ReadView, request: RangeRequest, pieces: list[bytes] | None, limit: int) -> SlicedWork[RangeResponse]:
+    assert pieces is not None or limit == UNLIMITED, "a limited response needs a place for its pieces"
+    response, data = RangeResponse(), ResponseData(limit, pieces=pieces)
+    measured: ResponseData | None = None
     paused = False
     try:
-        for _ in read_range(read_view, request, response, ResponseData(pieces=pieces)):
+        for _ in read_range(read_view, request, response, data):
             paused = True
             yield
+            if measured is None and data.size > limit // UNMEASURED_SHARE:
+                measured = ResponseData(limit)
+                yield from read_range(read_view, request, RangeResponse(), measured)
+                if measured.exceeded:
+                    raise RangeTooLargeError
     finally:
         read_view.release()
+    if data.exceeded:
+        raise RangeTooLargeError
     if pieces and not paused:
         response.MergeFromString(b"".join(pieces))
         pieces.clear()

@@ -88,15 +88,21 @@ class MvccStore(ReadableStore):
     # --- transactions that only read ----------------------------------------------------------------------------------
 
     def read_txn(
-        self, request: TxnRequest, pieces: list[bytes] | None = None, limit: int = UNLIMITED
+        self,
+        request: TxnRequest,
+        pieces: list[bytes] | None = None,
+        limit: int = UNLIMITED,
+        refusal: type[ResponseTooLargeError] = ResponseTooLargeError,
     ) -> TxnResponse | SlicedWork[TxnResponse]:
         """Executes a Txn request whose operations are all ranges. It does not go through the log.
 
-        Raises ResponseTooLargeError if it reads more than `limit` bytes. With a limit it needs `pieces`, as for `range`.
+        Raises `refusal` if it reads more than `limit` bytes. With a limit it needs `pieces`, as for `range`.
         """
-        return begin(self._read_txn(request, pieces, ResponseData(limit)))
+        return begin(self._read_txn(request, pieces, ResponseData(limit), refusal))
 
-    def _read_txn(self, request: TxnRequest, pieces: list[bytes] | None, data: ResponseData) -> SlicedWork[TxnResponse]:
+    def _read_txn(
+        self, request: TxnRequest, pieces: list[bytes] | None, data: ResponseData, refusal: type[ResponseTooLargeError]
+    ) -> SlicedWork[TxnResponse]:
         transaction = self._transaction()
         response = TxnResponse()
         try:
@@ -107,7 +113,7 @@ class MvccStore(ReadableStore):
             transaction.release()
         assert not transaction.events, "a read-only transaction has changes"
         if data.exceeded:
-            raise ResponseTooLargeError
+            raise refusal
         self._complete(response, data)
         if data.pieces:
             assert pieces is not None, "a limited response needs a place for its pieces"
@@ -128,7 +134,7 @@ class MvccStore(ReadableStore):
             if operation.request_range.revision <= 0:
                 operation.request_range.revision = revision
         try:
-            response = yield from self._read_txn(reads, None, ResponseData(limit, min_keep=limit))
+            response = yield from self._read_txn(reads, None, ResponseData(limit, min_keep=limit), ResponseTooLargeError)
         except CompactedError, FutureRevisionError, ResponseTooLargeError:
             return None
         response.succeeded, response.header.revision = succeeded, revision
