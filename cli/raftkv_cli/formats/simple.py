@@ -91,11 +91,16 @@ def _transaction(response: rpc.TxnResponse, style: OutputStyle) -> Iterator[byte
 
 def pair_lines(pairs: Iterable[kv.KeyValue], style: OutputStyle) -> Iterator[bytes]:
     """Yields keys and values, on a line each. A value may have several lines."""
+    if style.hex:
+        parts = (
+            [pair.value for pair in pairs] if style.values_only else [part for pair in pairs for part in (pair.key, pair.value)]
+        )
+        yield from go.each_hex_escaped(parts)
+        return
     for pair in pairs:
         if not style.values_only:
-            yield go.hex_escaped(pair.key) if style.hex else pair.key
-        value = go.hex_escaped(pair.value) if style.hex else pair.value
-        yield from value.replace(b"\r\n", b"\n").split(b"\n") if style.at_terminal else [value]
+            yield pair.key
+        yield from pair.value.replace(b"\r\n", b"\n").split(b"\n") if style.at_terminal else [pair.value]
 
 
 def _alarm(alarm: rpc.AlarmMember) -> str:

@@ -14,6 +14,8 @@ TOO_MUCH = (Code.RESOURCE_EXHAUSTED, Code.DEADLINE_EXCEEDED)
 """After these errors a read is repeated with fewer keys, because the size of values is unknown before."""
 FIRST_PAGE_KEYS = 32
 """Even with values at the default request limit, the response is within the client's limit of 64 MiB."""
+SAMPLE_KEYS = 500
+"""The size of a larger page is estimated, because protobuf encodes a message to measure it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,7 +61,8 @@ class PagedReader:
                 continue
             request.revision = request.revision or page.header.revision
             if page.kvs:
-                fitting = len(page.kvs) * size.bytes // page.ByteSize()
+                sample = page.kvs[:: 1 + len(page.kvs) // SAMPLE_KEYS]
+                fitting = len(sample) * size.bytes // sum(each.ByteSize() for each in sample)
                 self._limit = max(1, min(fitting, size.growth * self._limit, size.keys))
             keys += len(page.kvs)
             yield page
