@@ -2,6 +2,7 @@
 
 import subprocess
 import tempfile
+from dataclasses import replace
 from functools import partialmethod
 from random import Random
 
@@ -13,6 +14,7 @@ from raftkv.errors import DeadlineExceededError, FutureRevisionError
 from raftkv_chaos.rigs.etcd import ETCDCTL, EtcdCluster
 from raftkv_cli.formats import OutputStyle, render
 from raftkv_cli.main import run
+from raftkv_cli.transfer import pages
 from tests.cli.interactive_process import RAFTKV, CommandLine
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
@@ -108,6 +110,21 @@ def test_a_member_that_lags_or_a_slow_page_fails_no_read(get, monkeypatch, error
     before = get()
     before_later_pages(monkeypatch, fail_once)
     assert get("--consistency", "s") == before
+
+
+def test_pages_stay_small_on_a_slow_link(get, monkeypatch):
+    timeouts = []
+
+    async def slow_link(_, request):
+        if request.limit > 100:
+            timeouts.append(request.limit)
+            raise DeadlineExceededError
+
+    before = get()
+    monkeypatch.setattr(pages, "LARGE_PAGES", replace(pages.LARGE_PAGES, bytes=LIMIT_BYTES))
+    before_later_pages(monkeypatch, slow_link)
+    assert get() == before
+    assert len(timeouts) == 1
 
 
 def test_a_slow_reader_gets_everything_after_a_compaction(client, get):

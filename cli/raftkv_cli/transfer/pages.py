@@ -41,6 +41,7 @@ class PagedReader:
         self._fails_fast = fails_fast
         self._read = read
         self._size = size
+        self._bytes = size.bytes
         self._limit = FIRST_PAGE_KEYS
 
     async def pages(self, whole: rpc.RangeRequest) -> AsyncGenerator[rpc.RangeResponse]:
@@ -58,11 +59,13 @@ class PagedReader:
                 if error.code not in TOO_MUCH or request.limit == 1 or is_final:
                     raise
                 self._limit = 1
+                if error.code == Code.DEADLINE_EXCEEDED:  # otherwise each full page on a slow link would cost a timeout
+                    self._bytes //= 4
                 continue
             request.revision = request.revision or page.header.revision
             if page.kvs:
                 sample = page.kvs[:: 1 + len(page.kvs) // SAMPLE_KEYS]
-                fitting = len(sample) * size.bytes // sum(each.ByteSize() for each in sample)
+                fitting = len(sample) * self._bytes // sum(each.ByteSize() for each in sample)
                 self._limit = max(1, min(fitting, size.growth * self._limit, size.keys))
             keys += len(page.kvs)
             yield page
