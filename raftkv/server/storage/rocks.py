@@ -39,7 +39,7 @@ from raftkv.server.storage.data_dir import create_data_dir
 from raftkv.server.storage.engine import LOST_DATA_ADVICE, Batch, Row, Rows, Table, storage_error
 from raftkv.server.storage.rocks_options import RocksOptions, Tuning
 from raftkv.server.storage.rocks_reads import SKIP_FEW, FrozenValues, RocksView, ViewWithValues, first_row, get_many, scan
-from raftkv.server.storage.shared_values import MAGIC, REFERRING_TABLES, SharedValues
+from raftkv.server.storage.shared_values import MAGIC, REFERRING_TABLES, SharedValues, whole_row
 from raftkv.server.storage.wal import MARK_KEY, mark_value
 from raftkv.server.storage.wal_end import WalEnd
 from raftkv.server.storage.write_stalls import WriteStalls, is_stall
@@ -132,6 +132,8 @@ class RocksEngine:
         row = self._get(table, key)
         if row is None or not row.startswith(MAGIC) or table not in REFERRING_TABLES:
             return row
+        with suppress(StorageError):  # a write may have deleted the value meanwhile
+            return whole_row(row, partial(self._get, Table.VALUES))
         row, values = self._with_values(table, lambda: self._get(table, key))
         return values.whole(row) if values and row else row
 
