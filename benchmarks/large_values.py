@@ -20,6 +20,7 @@ from raftkv_chaos.rigs.calls import CHANNEL_OPTIONS, CallFailedError
 from raftkv_chaos.rigs.server_cluster import NotReadyError, ServerCluster
 
 VALUE_SIZES = (4_000, 100_000, 1_000_000)
+CLUSTER_SIZES = (1, NODES)
 STORE_BYTES = 40_000_000
 MAX_KEYS = 2_500
 WRITERS = 8
@@ -52,7 +53,7 @@ def run_large_values(bench: Bench, *, value_sizes: Sequence[int], passes: int, r
         except (CallFailedError, NotReadyError, WrongAnswerError, grpc.RpcError) as error:
             bench.failed(f"{cluster.target}, values of {size}", error)
 
-    for value_bytes, members in product(value_sizes, (1, NODES)):
+    for value_bytes, members in product(value_sizes, CLUSTER_SIZES):
         bench.repeat(f"large-{value_bytes}-{members}-", rounds, partial(measure, value_bytes), size=members)
 
 
