@@ -9,6 +9,7 @@
       old_store       CPU time and memory of requests on large values, many versions and after churn (aged_store)
       large_store     one node with a large store: loading, a snapshot, a compaction, a start
       large_values    puts of 4 KB to 1 MB between compactions, and reads of them after a restart
+      features/       each feature through each interface, beside etcd, etcdctl or kazoo
       coordination    events for many watchers, a lock passed between clients, writes while many leases expire
       saturation      latency at fixed request rates
       figures         samples -> medians and ratios, without I/O

@@ -16,6 +16,9 @@ from benchmarks.bench import Bench, ControlCluster, InterpretedCluster, baseline
 from benchmarks.chart import latency_chart
 from benchmarks.coordination import run_locks, run_storms, run_watches
 from benchmarks.failover import run_failovers
+from benchmarks.features.catalog import FEATURES, INTERFACES, Plan
+from benchmarks.features.report import features_report
+from benchmarks.features.run import run_features
 from benchmarks.figures import BASELINE, REFERENCE, Figures
 from benchmarks.keepalives import run_keepalives
 from benchmarks.large_store import run_large_store
@@ -59,9 +62,10 @@ PARTS = (
     "store",
     "large",
     "old",
+    "features",
     "offered",
 )
-PARTS_WITHOUT_GO = {"old", "keepalives", "latency", "large"}
+PARTS_WITHOUT_GO = {"old", "keepalives", "latency", "large", "features"}
 
 EXAMPLES = """\
 examples:
@@ -69,6 +73,7 @@ examples:
   python -m benchmarks --parts rounds --operations put range --rounds 5
   python -m benchmarks --parts watches locks --targets raftkv
   python -m benchmarks --parts old --stores churn --requests list pages   two cells of "an old store"
+  python -m benchmarks --parts features --features put lock --interfaces cli blocking
   python -m benchmarks --parts rounds --baseline ../earlier/.native   beside another build in place of etcd
 """
 
@@ -91,6 +96,7 @@ class RunSize:
     old_rounds: int = 1
     """Rounds of the old store. Each takes several samples of a cell."""
     cells: Cells = field(default_factory=Cells)
+    plan: Plan = field(default_factory=Plan)
 
     def describe(self, part: str) -> str:
         """Returns the settings of a part as a line of the report."""
@@ -101,6 +107,7 @@ class RunSize:
             "large": f"{rounds}; each key written {self.passes} times",
             "old": f"Rounds: {self.old_rounds}; N = {self.cells.size}",
             "offered": f"One round; each rate for {seconds}",
+            "features": rounds,
             "storm": rounds,
             "keepalives": rounds,
             "polite": rounds,
@@ -117,6 +124,7 @@ QUICK = RunSize(
     passes=2,
     rates=(500, 2000, 4000, 8000),
     cells=Cells(size=20),
+    plan=Plan(keys=200, repeats=20),
 )
 
 
@@ -144,7 +152,7 @@ def main() -> int:
             curves = _measure(bench, size, part, options.operations)
             if curves and options.write:
                 CHART.write_text(latency_chart(curves))
-            text = old_store_report(bench.figures, size.cells) if part == "old" else tables(bench.figures)
+            text = _tables(bench.figures, size, part)
             _report(part, f"{text}\n{size.describe(part)}{own_machine}".lstrip(), write=options.write)
     if options.write:
         write_section(PAGE, "main", main_rows(DOCUMENT.read_text()))
@@ -174,6 +182,12 @@ def _parser() -> argparse.ArgumentParser:
         "--requests", nargs="+", choices=tuple(REQUESTS), default=tuple(REQUESTS), help="requests to them (default: all)"
     )
     parser.add_argument("--size", type=_old_size, help="N of the old stores (default 100, quick 20)")
+    parser.add_argument(
+        "--features", nargs="+", choices=tuple(FEATURES), default=tuple(FEATURES), help="features to time (default: all)"
+    )
+    parser.add_argument(
+        "--interfaces", nargs="+", choices=tuple(INTERFACES), default=tuple(INTERFACES), help="their interfaces (default: all)"
+    )
     parser.add_argument(
         "--targets", nargs="+", choices=tuple(TARGETS), default=tuple(TARGETS), help="clusters to measure (default: all)"
     )
@@ -229,6 +243,7 @@ def _size(options: argparse.Namespace) -> RunSize:
         value_sizes=tuple(options.value_sizes or size.value_sizes),
         old_rounds=options.rounds or size.old_rounds,
         cells=Cells(stores=options.stores, requests=options.requests, size=options.size or size.cells.size),
+        plan=replace(size.plan, features=options.features, interfaces=options.interfaces),
     )
 
 
@@ -251,6 +266,7 @@ def _measure(bench: Bench, size: RunSize, part: str, operations: Sequence[str]) 
         "store": lambda: run_large_store(bench, keys=size.keys, rounds=rounds),
         "large": lambda: run_large_values(bench, value_sizes=size.value_sizes, passes=size.passes, rounds=rounds),
         "old": lambda: run_old_store(bench, size.cells, rounds=size.old_rounds),
+        "features": lambda: run_features(bench, size.plan, rounds=rounds),
         "offered": lambda: run_saturation(bench, rates=size.rates, seconds=seconds),
     }
     try:
@@ -258,6 +274,16 @@ def _measure(bench: Bench, size: RunSize, part: str, operations: Sequence[str]) 
     except (CallFailedError, LoadFailedError, NotReadyError, ProcessEndedError, ToolMissingError, grpc.RpcError) as error:
         bench.failed(part, error)
         return None
+
+
+def _tables(figures: Figures, size: RunSize, part: str) -> str:
+    match part:
+        case "old":
+            return old_store_report(figures, size.cells)
+        case "features":
+            return features_report(figures, size.plan)
+        case _:
+            return tables(figures)
 
 
 def _own_machine(facts: str) -> str:

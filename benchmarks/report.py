@@ -34,14 +34,17 @@ def markdown_table(cells: Sequence[Sequence[str]]) -> str:
 
 
 def _cells(figures: Figures, row: Row) -> list[str]:
+    return [row.label, *comparison_cells(figures, row), _middle(figures.spread(row, INTERPRETED))]
+
+
+def comparison_cells(figures: Figures, row: Row) -> list[str]:
+    """Returns the medians of the peer and of raftkv, their ratio, and its range."""
     ratio = figures.advantage(row)
     return [
-        row.label,
         _middle(figures.spread(row, figures.peer(row.quantity))),
         _middle(figures.spread(row, TARGET)),
         ratio_cell(figures, row),
         f"{ratio.low:.2f}-{ratio.high:.2f}" if ratio and ratio.low < ratio.high else MISSING,
-        _middle(figures.spread(row, INTERPRETED)),
     ]
 
 
