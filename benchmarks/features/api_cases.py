@@ -67,9 +67,8 @@ def _compaction(trial: Trial, api: Connection) -> None:
 
 
 def _defragment(trial: Trial, api: Connection) -> None:
-    with trial.timed():
+    with trial.store.fragmented(), trial.timed():
         api.ask(rpc.DefragmentRequest())
-    expect(trial.store.read(DATA), trial.store.data)
 
 
 def _put(trial: Trial, api: Connection) -> None:

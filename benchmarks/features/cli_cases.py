@@ -73,8 +73,8 @@ def _compaction(trial: Trial) -> None:
 
 
 def _defragment(trial: Trial) -> None:
-    _timed(trial, "defrag")
-    expect(trial.store.read(DATA), trial.store.data)
+    with trial.store.fragmented():
+        _timed(trial, "defrag")
 
 
 def _put(trial: Trial) -> None:

@@ -42,10 +42,11 @@ async def _catch_up(trial: Trial, client: Any) -> None:
 
 
 async def _tree_cache(trial: Trial, client: Any) -> None:
+    values = trial.written(trial.size)
     with trial.timed():
-        async with _entered(client.tree_cache(DATA)) as cache:
+        async with _entered(client.tree_cache(trial.prefix)) as cache:
             found = dict(cache.items())
-    expect(found, trial.store.data)
+    expect(found, values)
 
 
 async def _checksum(trial: Trial, client: Any) -> None:
@@ -79,9 +80,8 @@ async def _compaction(trial: Trial, client: Any) -> None:
 
 
 async def _defragment(trial: Trial, client: Any) -> None:
-    with trial.timed():
+    with trial.store.fragmented(), trial.timed():
         await _result(client.defragment())
-    expect(trial.store.read(DATA), trial.store.data)
 
 
 async def _put(trial: Trial, client: Any) -> None:

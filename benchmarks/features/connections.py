@@ -32,7 +32,8 @@ class Grpc:
     """A channel of grpcio."""
 
     def __init__(self, endpoint: str) -> None:
-        self._channel: Any = grpc.insecure_channel(endpoint, CHANNEL_OPTIONS)
+        # Otherwise grpcio starts a thread for each stream, which costs more than a lease renewal.
+        self._channel: Any = grpc.insecure_channel(endpoint, (*CHANNEL_OPTIONS, ("SingleThreadedUnaryStream", 1)))
 
     def ask(self, request: Message) -> Any:
         """Returns the response."""
@@ -43,8 +44,8 @@ class Grpc:
     def stream(self, request: Message) -> Iterator[Iterator[Any]]:
         """Yields the responses to the only request of a new stream."""
         path, response = _ROUTES[type(request)]
-        call = self._channel.stream_stream(path, None, response.FromString)
-        responses = call(iter([request.SerializeToString()]), timeout=TIMEOUT_S)
+        call = self._channel.unary_stream(path, None, response.FromString)
+        responses = call(request.SerializeToString(), timeout=TIMEOUT_S)
         try:
             yield responses
         finally:

@@ -7,19 +7,7 @@ from threading import Event
 from typing import Any
 
 from benchmarks.aged_store import TIMEOUT_S, WrongAnswerError
-from benchmarks.features.trial import Case, Trial, expect, random_values
-
-WARM_UP_NODES = 3_000
-
-
-def warm_up(endpoint: str) -> None:
-    """Creates, reads and deletes nodes, because Java compiles ZooKeeper's code while it runs."""
-    with _connected(endpoint) as client:
-        for key, value in random_values(b"/warm-up", WARM_UP_NODES).items():
-            client.create(key.decode(), value, ephemeral=True)
-            client.get(key.decode())
-            client.get_children("/")
-            client.delete(key.decode())
+from benchmarks.features.trial import Case, Trial, expect
 
 
 def _tree_cache(trial: Trial, client: Any) -> None:

@@ -15,7 +15,6 @@ import psutil
 from benchmarks.aged_store import WrongAnswerError
 from benchmarks.bench import Bench
 from benchmarks.features.catalog import ON_ZOOKEEPER, Cell, Plan
-from benchmarks.features.kazoo_cases import warm_up
 from benchmarks.features.trial import Case, Store, Trial
 from benchmarks.figures import INTERPRETED, REFERENCE, Quantity, Row
 from benchmarks.load import ToolMissingError
@@ -24,6 +23,8 @@ from raftkv.errors import RaftKVError
 from raftkv_chaos.rigs.calls import CallFailedError
 
 FACTORS = (1, 10)
+WARM_UP_FACTOR = 5
+"""Java compiles ZooKeeper's code while it runs, so each of its cases first runs unmeasured, with this many times the repeats."""
 CPU = Quantity("CPU time of client and server", "ms", more_is_better=False)
 WALL = Quantity("Wall time", "ms", more_is_better=False)
 
@@ -105,15 +106,16 @@ def _trial(bench: Bench, case: Case, server: _Server, *, size: int, repeats: int
 @contextmanager
 def _zookeeper(bench: Bench, plan: Plan) -> Iterator[_Server | None]:
     """Yields None if no row needs ZooKeeper, or if it is not installed."""
-    peers = {cell.peer[0] for cell in plan.cells() if cell.peer}
+    cases = {cell.feature: cell.peer[1] for cell in plan.cells() if cell.peer and cell.peer[0] == ON_ZOOKEEPER}
     server = None
     with ExitStack() as stack:
-        if ON_ZOOKEEPER in peers and any(target.target == REFERENCE for target in bench.targets):
+        if cases and any(target.target == REFERENCE for target in bench.targets):
             try:
                 (endpoint,) = stack.enter_context(zookeeper(bench.directory / "ZooKeeper", 1))
             except ToolMissingError as error:
                 bench.failed(ON_ZOOKEEPER, error)
             else:
-                warm_up(endpoint)
                 server = _Server(endpoint, next(child.pid for child in psutil.Process().children() if MAIN in child.cmdline()))
+                for feature, case in cases.items():
+                    _trial(bench, case, server, size=plan.size(feature), repeats=plan.repeats * WARM_UP_FACTOR)
         yield server

@@ -97,6 +97,14 @@ class Store:
         refused = self.cluster.nodes[0].caller.call(rpc.RangeRequest(key=DATA, revision=revision - 1))
         expect(getattr(refused, "code", Code.OK), Code.OUT_OF_RANGE)
 
+    @contextmanager
+    def fragmented(self) -> Iterator[None]:
+        """Compacts an old version of each key under DATA. The block must keep the keys."""
+        with self.old_versions() as revision:
+            self.ask(rpc.CompactionRequest(revision=revision, physical=True))
+        yield
+        expect(self.read(DATA), self.data)
+
     def expect_snapshot(self, size: int) -> None:
         """Raises WrongAnswerError if a snapshot of this size cannot have all values."""
         if size < len(self.data) * VALUE_BYTES:
@@ -121,6 +129,9 @@ class Trial:
     """No other trial uses it."""
     cpu_ms: float = 0.0
     wall_ms: float = 0.0
+
+    def __post_init__(self) -> None:
+        self._first_revision = self.member.revision() if self.member else 0
 
     @property
     def store(self) -> Store:
@@ -149,7 +160,8 @@ class Trial:
     @contextmanager
     def timed(self, operations: int = 1) -> Iterator[None]:
         """Measures the block, and divides by `operations`. The server's CPU time counts until it is idle again."""
-        wait_until_idle([self.pid])
+        if self.member is None or self.member.revision() != self._first_revision:  # the case has prepared keys
+            wait_until_idle([self.pid])
         server_s, client_s, began = cpu_seconds(self.pid), _client_seconds(), CLOCK.now()
         yield
         self.wall_ms = (CLOCK.now() - began) * 1000 / operations
