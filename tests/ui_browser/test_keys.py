@@ -244,6 +244,18 @@ def test_an_open_key_uses_no_rate_quota_and_is_marked_while_one_hides_its_value(
     expect(page.get_by_text("The key may have changed")).to_have_count(0)
 
 
+def test_a_failed_check_keeps_the_chosen_encoding(open_page, furnished, gateway):
+    gateway.put("edited/encoding", "text")
+    page = open_page(furnished.endpoints[0], f"keys?key={for_url('edited/encoding')}")
+    editor(page)
+    page.locator("select:has(option[value=base64])").select_option("base64")
+    page.route("**/api/history?*", lambda route: route.fulfill(body="no JSON"))
+    expect(page.get_by_text("The key may have changed")).to_be_visible()
+    page.unroute("**/api/history?*")
+    expect(page.get_by_text("The key may have changed")).to_have_count(0)
+    expect(page.locator("#value")).to_have_value("dGV4dA==")
+
+
 def test_a_preview_ends_between_characters(open_page: OpenPage, furnished: RaftkvCluster, gateway: Gateway) -> None:
     lease, emoji = gateway.lease(), "\U0001f469\u200d\U0001f4bb"
     gateway.put(f"edited/previewed/{lease:x}", "x" + emoji * 2000, lease=lease)

@@ -122,11 +122,12 @@ export function keyPanel(bytes, { newName = "", tab, draft, written, turned }) {
   function arrived(kv) {
     const changed = newest !== kv && newest.mod_revision !== kv.mod_revision;
     const edited = dirty();
+    const unchanged = known && base.mod_revision === kv.mod_revision && (base.value ?? "") === (kv.value ?? "");
     known = true;
     form.hidden = false;
     newest = { value: "", version: "0", ...kv };
     describe(newest);
-    if (!edited) take(newest);
+    if (!edited && !unchanged) take(newest);
     else if (changed && base.mod_revision !== newest.mod_revision && !writing) warn();
     if (changed) past.changed();
   }
