@@ -68,9 +68,10 @@ class SharedValues:
         rows = self._with_references(batch.rows) if self.allowed else batch.rows
         if not self._use_changes:
             return batch
-        changes = {Table.VALUES: self._value_changes, Table.USES: self._use_changes}
+        # RocksDB's repair skips the rest of a batch at the first table that has no file yet.
+        rows = {Table.VALUES: self._value_changes} | rows | {Table.USES: self._use_changes}
         self._value_changes, self._use_changes = {}, {}
-        return Batch(rows | changes, batch.truncations)
+        return Batch(rows, batch.truncations)
 
     def _release_replaced(self, batch: Batch, *, replaces_state: bool) -> None:
         for table, first, end in batch.truncations:

@@ -1,5 +1,6 @@
 """Large values are stored once, and no reader can tell. The oracle is the memory engine, whose rows are always whole."""
 
+import time
 from contextlib import closing
 from itertools import count, islice
 from random import Random
@@ -14,6 +15,7 @@ from raftkv.server.storage import journal, shared_values
 from raftkv.server.storage.engine import Batch, Table
 from raftkv.server.storage.log import encode_entry
 from raftkv.server.storage.memory import MemoryEngine
+from raftkv.server.storage.remains import Remains
 from raftkv.server.storage.rocks import RocksEngine
 from raftkv.server.storage.rocks_options import RocksOptions
 from raftkv.server.storage.shared_values import MAGIC
@@ -286,6 +288,26 @@ def test_space_comes_back_after_deletion_and_compaction(tmp_path):
         assert sum(file["size"] for file in engine._database.live_files()) < 50_000
 
 
+@pytest.mark.parametrize(("lost", "count", "kept"), [("MANIFEST", 30, 30), (".log", 30, 21), ("MANIFEST", 3, 3)])
+def test_a_lost_file_costs_no_more_large_values_than_if_they_were_whole(tmp_path, lost, count, kept):
+    with closing(sharing(tmp_path / "data", RocksOptions())) as engine:
+        if count == 3:
+            put(engine, 100, b"small", b"")
+            engine.compact()  # only the tables of this value have files
+        rows = []
+        for index in range(count):
+            rows.append(put(engine, index, b"key/%d" % index, Random(index).randbytes(1_000_000)))
+            while any(
+                table.property_int_value("rocksdb.num-immutable-mem-table") for table in engine._families.tables.values()
+            ):
+                time.sleep(0.01)
+        files = files_of(tmp_path / "data")
+    left = write_files(tmp_path / "left", {name: data for name, data in files.items() if lost not in name})
+    with closing(Remains(left, left)) as remains:
+        found = {remains.whole(row) for _, row in remains.rows(Table.LIVE)}
+    assert all(row in found for row in rows[:kept])
+
+
 READS = {
     "get": lambda engine: engine.get(Table.LIVE, b"key"),
     "scan": lambda engine: next(engine.scan(Table.LIVE))[1],
@@ -302,9 +324,9 @@ class Interleaved:
         self._table, self._between = table, between
 
     def __getattr__(self, name):
-        def call(*arguments):
+        def call(*arguments, **options):
             self._between()
-            result = getattr(self._table, name)(*arguments)
+            result = getattr(self._table, name)(*arguments, **options)
             self._between()
             return result
 
