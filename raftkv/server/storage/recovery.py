@@ -1,6 +1,6 @@
 """Checks that a data directory is complete, before RocksDB opens it.
 
-RocksDB notices a missing table file. But it replays whichever log files it finds, and then deletes them. Tables are flushed one by
+RocksDB notices a missing table file. But it replays whichever log files it finds, and then deletes them. Tables can be flushed one by
 one, so without a log file some tables are newer than others: a member may have all keys and no users. A refusal changes no file,
 so the member starts when the missing one is back.
 """

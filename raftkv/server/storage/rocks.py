@@ -63,8 +63,6 @@ CLOSE_S = 10.0
 """How long `close` waits for the disk."""
 _UNSYNCED_BYTES = 4 * 1024 * 1024
 """The size at which unsynced writes are synced, so that no later sync takes long."""
-_UNFLUSHED_VALUE_BYTES = 7 * 1024 * 1024
-"""Below the size of a write buffer, at which RocksDB would flush VALUES alone."""
 
 _open_here: set[Path] = set()
 """Data directories that engines of this process have open. A POSIX lock cannot detect these: it never conflicts within a
@@ -113,9 +111,6 @@ class RocksEngine:
         self._switch = threading.Lock()
         self._compacting = threading.Lock()
         self._unsynced_bytes = 0
-        self._unflushed_value_bytes = (
-            _UNFLUSHED_VALUE_BYTES  # the first value is flushed: a repair drops a table without a file
-        )
         create_data_dir(self._path)
         self._place = self._path.resolve()
         if self._place in _open_here:
@@ -205,28 +200,10 @@ class RocksEngine:
                 self._write_in_parts(stored, sync=sync)
             else:
                 self.write_encoded(lambda: self._encode(stored, self._families.handles), sync=sync)
-            if stored is not batch:
-                self._flush_references(sum(len(value) for value in stored.rows[Table.VALUES].values() if value))
         except Exception as error:
             # Later references would lack their values, and at the next start a journal would overwrite later writes.
             self._failure = self._failure or error
             raise
-
-    def _flush_references(self, added_bytes: int) -> None:
-        """References are too small to fill a write buffer. If only the write-ahead log had them, its loss would cost a salvage all
-        their values.
-        """
-        self._unflushed_value_bytes += added_bytes
-        if not added_bytes or self._unflushed_value_bytes < _UNFLUSHED_VALUE_BYTES:
-            return
-        tables = [self._families.tables[table] for table in (Table.VALUES, Table.HISTORY, Table.LIVE)]
-        try:
-            if not any(table.property_int_value("rocksdb.num-immutable-mem-table") for table in tables):  # else it might block
-                for table in tables:
-                    table.flush(wait=False)
-                self._unflushed_value_bytes = 0
-        except Exception as error:
-            raise storage_error("flush", error) from error
 
     def _separate(self, batch: Batch, *, replaces_state: bool = False) -> Batch:
         stored = self._shared.separate(batch, replaces_state=replaces_state)

@@ -5,7 +5,7 @@ without a stall above 12 ms; the process needs 115 MiB while loading (22 of it P
 a start takes 0.4 s after a kill and 0.02 s after a clean stop; a random read takes 9 us, one of an absent key 4.
 
     block cache     data, index and filter blocks of all tables: one LRU cache with one limit
-    write buffers   memtables of all tables: one manager with one limit, at which the largest is flushed
+    write buffers   memtables of all tables: one manager with one limit, at which they are flushed, always all together
     write-ahead log has its own limit: otherwise a table that is written rarely would keep all log files since its last flush
 """
 
@@ -77,6 +77,8 @@ class Tuning:
         options.create_missing_column_families(True)
         options.set_paranoid_checks(True)
         options.set_wal_recovery_mode(DBRecoveryMode.absolute_consistency())  # `wal` has removed the unfinished end
+        # References to large values never fill a write buffer. If only the write-ahead log had them, a salvage could lose them all.
+        options.set_atomic_flush(True)
         options.set_max_total_wal_size(self._options.wal_bytes)
         options.set_write_buffer_manager(self._buffers)
         options.increase_parallelism(2)

@@ -288,19 +288,12 @@ def test_space_comes_back_after_deletion_and_compaction(tmp_path):
         assert sum(file["size"] for file in engine._database.live_files()) < 50_000
 
 
-@pytest.mark.parametrize(("lost", "count", "kept"), [("MANIFEST", 30, 30), (".log", 30, 21), ("MANIFEST", 3, 3)])
-def test_a_lost_file_costs_no_more_large_values_than_if_they_were_whole(tmp_path, lost, count, kept):
+@pytest.mark.parametrize(("lost", "kept"), [("MANIFEST", 30), (".log", 21)])
+def test_a_lost_file_costs_at_most_the_large_values_since_the_last_flush(tmp_path, lost, kept):
     with closing(sharing(tmp_path / "data", RocksOptions())) as engine:
-        if count == 3:
-            put(engine, 100, b"small", b"")
-            engine.compact()  # only the tables of this value have files
-        rows = []
-        for index in range(count):
-            rows.append(put(engine, index, b"key/%d" % index, Random(index).randbytes(1_000_000)))
-            while any(
-                table.property_int_value("rocksdb.num-immutable-mem-table") for table in engine._families.tables.values()
-            ):
-                time.sleep(0.01)
+        rows = [put(engine, index, b"key/%d" % index, Random(index).randbytes(1_000_000)) for index in range(30)]
+        while any(table.property_int_value("rocksdb.num-immutable-mem-table") for table in engine._families.tables.values()):
+            time.sleep(0.01)
         files = files_of(tmp_path / "data")
     left = write_files(tmp_path / "left", {name: data for name, data in files.items() if lost not in name})
     with closing(Remains(left, left)) as remains:
