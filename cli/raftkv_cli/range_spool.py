@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftkv.errors import CompactedError, FutureRevisionError
+from raftkv.errors import CompactedError, FutureRevisionError, QuotaExceededError
 from raftkv.pb import kv, rpc
 from raftkv_cli.cli_context import CliContext
 from raftkv_cli.options.request_arguments import RangeArguments
@@ -67,6 +67,11 @@ class RangeSpool:
                     if request.revision:
                         raise
                     self._clear()
+                except (
+                    QuotaExceededError
+                ):  # a later page may begin below a tenant's prefix, whose quota the whole range does not use
+                    self._clear()
+                    break
                 else:
                     return
         self._add(cli.call(lambda client: client.call(RANGE, request, metadata=metadata)))

@@ -143,6 +143,15 @@ def test_a_quota_of_one_request_a_second_fails_no_read(raftkv_node):
     assert run_raftkv("--endpoints", endpoint, "get", "k/", "--prefix").stdout.count(b"k/") == 40
 
 
+def test_the_quota_of_a_tenant_fails_no_read_of_a_wider_range(raftkv_node):
+    endpoint = raftkv_node.endpoints[0]
+    with BlockingClient(endpoint) as client:
+        client.txn([], [Put(f"k/tenant/{number}") for number in range(40)])
+        client.quota_set("k/tenant/", requests_per_second=0)
+    assert run_raftkv("--endpoints", endpoint, "get", "k/", "--prefix").stdout.count(b"k/") == 40
+    assert run_raftkv("--endpoints", endpoint, "get", "k/tenant/", "--prefix").returncode == 1
+
+
 def test_responses_above_the_default_limit_of_a_client_are_printed(client, get, capsysbinary, monkeypatch):
     queries = [[], ["--sort-by", "VALUE"]]
     before = [get(*query) for query in queries]

@@ -41,6 +41,7 @@ from raftkv.server.node.descriptors import connections_within_limit
 from raftkv.server.node.node import Node
 from raftkv.server.replica.backend_quota import BackendQuota
 from raftkv.server.replica.replica import Replica
+from raftkv.server.rpc.kv import MAX_RANGE_BYTES
 from raftkv.server.rpc.method import ConnectedClient, RpcMethod
 from raftkv.server.rpc.services import services
 from raftkv.server.rpc.tracing_interceptor import traced
@@ -160,11 +161,13 @@ def _methods(
 ) -> list[RpcMethod]:
     replica = node.replica
     quota = BackendQuota(config.quota_bytes, lambda: replica.store.size_in_use, lambda: _raise_no_space(replica))
+    request_limits = limits(config)
+    log.info("limit of a read", max_range_bytes=min(request_limits.max_range_bytes, MAX_RANGE_BYTES))
     return services(
         replica,
         node.health,
         quota,
-        limits(config),
+        request_limits,
         authentication=node.authentication,
         watch=watch_settings(config),
         quota_limiter=node.quota_limiter,
