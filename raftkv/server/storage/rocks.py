@@ -31,13 +31,13 @@ from itertools import islice
 from pathlib import Path
 
 import structlog
-from rocksdict import ColumnFamily, Options, Rdict, WriteBatch, WriteOptions
+from rocksdict import BottommostLevelCompaction, ColumnFamily, CompactOptions, Options, Rdict, WriteBatch, WriteOptions
 
 from raftkv.errors import DataDirLockedError, StorageError
 from raftkv.server.storage import files, journal, recovery
 from raftkv.server.storage.data_dir import create_data_dir
 from raftkv.server.storage.engine import LOST_DATA_ADVICE, Batch, Row, Rows, Table, storage_error
-from raftkv.server.storage.rocks_options import RocksOptions, Tuning
+from raftkv.server.storage.rocks_options import VALUES_OPTIONS, RocksOptions, Tuning
 from raftkv.server.storage.rocks_reads import SKIP_FEW, FrozenValues, RocksView, ViewWithValues, first_row, get_many, scan
 from raftkv.server.storage.shared_values import MAGIC, REFERRING_TABLES, SharedValues, whole_row
 from raftkv.server.storage.wal import MARK_KEY, mark_value
@@ -283,7 +283,7 @@ class RocksEngine:
             for table in Table:
                 self._check_open()
                 try:
-                    _compact(self._families.tables[table], self.free())
+                    _compact(self._families.tables[table], self.free(), whole=table is Table.VALUES)
                 except Exception as error:
                     self._check_open()  # `close` cancels a compaction
                     raise storage_error(f"compact {table.name}", error) from error
@@ -456,6 +456,7 @@ class RocksEngine:
             _drop_other_generations(self._database, self._path, generation)
             _create_missing(self._database, self._path, self._tuning, generation)
             families = _Families(self._database, generation)
+            families.tables[Table.VALUES].set_options(VALUES_OPTIONS)
             self._finish_journal(families)
         except StorageError:
             raise
@@ -564,14 +565,19 @@ class RocksStaging:
             raise StorageError("this snapshot is no longer being received")
 
 
-def _compact(table: Rdict, free_bytes: int) -> None:
-    """`compact_range` reports no errors. After one that succeeded, earlier files remain only in the last level."""
+def _compact(table: Rdict, free_bytes: int, *, whole: bool) -> None:
+    """`compact_range` reports no errors. After one that succeeded, earlier files remain only in the last level. `whole`: rewrites
+    those too, because VALUES_OPTIONS delays their own compaction.
+    """
     needed = table.property_int_value("rocksdb.estimate-live-data-size") or 0
     if free_bytes < needed:  # a full volume would also fail the write-ahead log
         raise OSError(f"needs {(needed >> 20) + 1} MiB of free space")
     table.flush()
     before = {file for level in _files_by_level(table) for file in level}
-    table.compact_range(None, None)
+    options = CompactOptions()
+    if whole:
+        options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
+    table.compact_range(None, None, options)
     left = [level for level, found in enumerate(_files_by_level(table)) if found & before]
     if 0 in left or len(left) > 1:
         raise OSError("RocksDB could not write the new files; is the disk full?")

@@ -60,6 +60,11 @@ POINT_READ_TABLES = frozenset({Table.LIVE, Table.REQUESTS, Table.HISTORY})
 disk. A row of HISTORY exists, but is absent from all but one of the files that have versions of its key.
 """
 
+VALUES_OPTIONS = {"bottommost_file_compaction_delay": "3600"}
+"""In seconds; rocksdict has no setter for it. Otherwise the end of any view rewrites each new file of VALUES, mostly without freeing
+anything. Most large values are deleted sooner.
+"""
+
 
 class Tuning:
     """RocksDB's option objects, with the cache and buffers that all tables of an engine share."""

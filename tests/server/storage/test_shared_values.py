@@ -11,7 +11,7 @@ from raftkv.errors import StorageError
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import PutRequest
 from raftkv.server.raft.messages import Entry, EntryKind
-from raftkv.server.storage import journal, shared_values
+from raftkv.server.storage import journal, rocks, shared_values
 from raftkv.server.storage.engine import Batch, Table
 from raftkv.server.storage.log import encode_entry
 from raftkv.server.storage.memory import MemoryEngine
@@ -277,15 +277,32 @@ def test_format_2_begins_with_the_first_large_value_after_the_permission_and_las
     assert formats == [(b"1", 0), (b"1", 0), (b"1", 0), (b"2", 1), (b"2", 2)]
 
 
-def test_space_comes_back_after_deletion_and_compaction(tmp_path):
+@pytest.mark.parametrize("during_backup", [False, True])
+def test_space_comes_back_after_deletion_and_compaction(tmp_path, during_backup):
     with closing(sharing(tmp_path / "data", RocksOptions())) as engine:
         for index in range(1, 41):
             put(engine, index, b"key/%d" % index, Random(index).randbytes(100_000))
         engine.compact()
         assert 4_000_000 < sum(file["size"] for file in engine._database.live_files()) < 4_400_000
+        view = engine.view()
         engine.write(Batch({}, [(table, b"", b"\xff") for table in TABLES]), sync=False)
+        if during_backup:
+            engine.compact()
+        view.release()
         engine.compact()
         assert sum(file["size"] for file in engine._database.live_files()) < 50_000
+
+
+def test_the_end_of_a_view_rewrites_no_file_of_values(tmp_path):
+    with closing(sharing(tmp_path / "data")) as engine:
+        values = engine._families.tables[Table.VALUES]
+        put(engine, 1, b"key", bytes(1000))
+        values.compact_range(None, None)  # only moves the file to the last level
+        files = rocks._files_by_level(values)
+        put(engine, 5, b"small", b"")
+        engine.view().release()
+        time.sleep(0.3)
+        assert rocks._files_by_level(values) == files
 
 
 @pytest.mark.parametrize(("lost", "kept"), [("MANIFEST", 30), (".log", 21)])
