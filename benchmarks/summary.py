@@ -25,6 +25,8 @@ MAIN_ROWS = {
 """The label on the page, and where the row stands: its part, the beginning of its table's title, and its label there."""
 WITHOUT_PEER = "users"
 """This part compares raftkv with itself."""
+MAX_LISTED = 12
+"""More losing rows of one table are only counted."""
 
 _PART = re.compile(r"<!-- (\w+) -->\n(.*?)<!-- end of \1 -->", re.DOTALL)
 
@@ -52,6 +54,8 @@ def lost_rows(results: str) -> str:
     lines = ["| part | measurement | rows, with their ratios |", "|---|---|---|"]
     for table in _tables(results):
         lost = list(_lost(table))
+        if len(lost) > MAX_LISTED:
+            lost = [f"{len(lost)} of {len(table.rows)} rows in [the full results](../../benchmarks/results/store.md)"]
         if lost and table.part != WITHOUT_PEER:
             lines.append(f"| `{table.part}` | {table.head[0]} | {'; '.join(lost)} |")
     return "\n".join(lines)
