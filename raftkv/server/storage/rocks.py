@@ -200,6 +200,8 @@ class RocksEngine:
                 self._write_in_parts(stored, sync=sync)
             else:
                 self.write_encoded(lambda: self._encode(stored, self._families.handles), sync=sync)
+            if stored is not batch and any(stored.rows[Table.VALUES].values()):
+                _flush_first_file(self._families.tables[Table.VALUES])
         except Exception as error:
             # Later references would lack their values, and at the next start a journal would overwrite later writes.
             self._failure = self._failure or error
@@ -563,6 +565,15 @@ class RocksStaging:
     def _check_open(self) -> None:
         if not self._open:
             raise StorageError("this snapshot is no longer being received")
+
+
+def _flush_first_file(table: Rdict) -> None:
+    """The repair of a salvage drops the logged writes to a table without a file."""
+    try:
+        if not table.property_int_value("rocksdb.live-sst-files-size"):
+            table.flush()
+    except Exception as error:
+        raise storage_error("write", error) from error
 
 
 def _compact(table: Rdict, free_bytes: int, *, whole: bool) -> None:

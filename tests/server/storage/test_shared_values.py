@@ -204,7 +204,7 @@ class Run:
         assert uses == references
         assert values.keys() == set(references.values()), "a reference dangles, or a value is unused"
         assert all(key > number(self.last_number) for key, _ in values.items() - self.values.items()), "a number is reused"
-        assert (self.rocks._database[b"format"] == b"1") == (last == 0)
+        assert not last or self.rocks._database[b"format"] != b"1"
         self.values, self.last_number = values, max(last, self.last_number)
 
 
@@ -305,10 +305,13 @@ def test_the_end_of_a_view_rewrites_no_file_of_values(tmp_path):
         assert rocks._files_by_level(values) == files
 
 
-@pytest.mark.parametrize(("lost", "kept"), [("MANIFEST", 30), (".log", 21)])
-def test_a_lost_file_costs_at_most_the_large_values_since_the_last_flush(tmp_path, lost, kept):
+@pytest.mark.parametrize(("lost", "count", "kept"), [("MANIFEST", 30, 30), (".log", 30, 21), ("MANIFEST", 3, 3)])
+def test_a_lost_file_costs_at_most_the_large_values_since_the_last_flush(tmp_path, lost, count, kept):
     with closing(sharing(tmp_path / "data", RocksOptions())) as engine:
-        rows = [put(engine, index, b"key/%d" % index, Random(index).randbytes(1_000_000)) for index in range(30)]
+        if count == 3:
+            put(engine, 100, b"small", b"")
+            engine.compact()  # only the tables of this value have files
+        rows = [put(engine, index, b"key/%d" % index, Random(index).randbytes(1_000_000)) for index in range(count)]
         while any(table.property_int_value("rocksdb.num-immutable-mem-table") for table in engine._families.tables.values()):
             time.sleep(0.01)
         files = files_of(tmp_path / "data")
