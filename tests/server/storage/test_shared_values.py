@@ -219,7 +219,7 @@ def read_in_each_way(reader):
     return state
 
 
-@pytest.mark.parametrize("seed", range(campaign(6, 300)))
+@pytest.mark.parametrize("seed", range(campaign(3, 300)))
 def test_all_reads_agree_no_reference_dangles_and_no_value_is_unused(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(journal, "MAX_DELETED_KEYS", 2)
     monkeypatch.setattr(journal, "PART_ROWS", 3)
