@@ -11,7 +11,7 @@ from rocksdict import DBRecoveryMode, Options, Rdict
 from raftkv.errors import StorageError
 from raftkv.server.storage.engine import Row, Table, storage_error
 from raftkv.server.storage.files import CURRENT, SYNCED, manifest_file, number_of, own_files, rename_foreign_logs
-from raftkv.server.storage.rocks import GENERATION_KEY, family_name
+from raftkv.server.storage.rocks_families import GENERATION_KEY, family_name
 from raftkv.server.storage.rocks_reads import scan
 from raftkv.server.storage.shared_values import whole_row
 

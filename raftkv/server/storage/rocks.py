@@ -1,12 +1,4 @@
-"""The storage engine on RocksDB (through rocksdict): one database with a column family for each table.
-
-The names of the state tables' column families have a generation. A received snapshot is staged in the next generation, and
-becomes current by one synced write. So a crash leaves either the old state or the new one, never a mixture:
-
-    live.3  history.3  ...          current: the generation in the row `generation` of the default column family
-    live.4  history.4  ...          staged: not readable; dropped when the engine opens, or when another snapshot is staged
-    meta  log  values  uses         local tables: without a generation, because they outlive a snapshot
-    default                         the engine's own rows: `generation`, `format`, `synced` (see `wal`), `journal/...`
+"""The storage engine on RocksDB (through rocksdict): one database with a column family for each table (`rocks_families`).
 
 Behaviour of rocksdict 0.3.29 that this code depends on (for reads, see `rocks_reads`):
   - errors are plain `Exception`s; `raw_mode` must be set on every option and batch;
@@ -20,25 +12,36 @@ Behaviour of rocksdict 0.3.29 that this code depends on (for reads, see `rocks_r
     That happens at a start and while a snapshot is received.
 """
 
-import re
 import shutil
 import threading
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from itertools import islice
 from pathlib import Path
 
 import structlog
-from rocksdict import BottommostLevelCompaction, ColumnFamily, CompactOptions, Options, Rdict, WriteBatch, WriteOptions
+from rocksdict import ColumnFamily, WriteBatch, WriteOptions
 
 from raftkv.errors import DataDirLockedError, StorageError
 from raftkv.server.storage import files, journal, recovery
 from raftkv.server.storage.data_dir import create_data_dir
-from raftkv.server.storage.engine import LOST_DATA_ADVICE, Batch, Row, Rows, Table, storage_error
+from raftkv.server.storage.engine import Batch, Row, Rows, Table, storage_error
+from raftkv.server.storage.file_check import FileCheck
+from raftkv.server.storage.rocks_families import (
+    GENERATION_KEY,
+    Families,
+    check_family,
+    compact_table,
+    create_missing,
+    drop_other_generations,
+    family_name,
+    flush_first_file,
+    open_database,
+)
 from raftkv.server.storage.rocks_options import VALUES_OPTIONS, RocksOptions, Tuning
 from raftkv.server.storage.rocks_reads import SKIP_FEW, FrozenValues, RocksView, ViewWithValues, first_row, get_many, scan
+from raftkv.server.storage.rocks_staging import RocksStaging
 from raftkv.server.storage.shared_values import MAGIC, REFERRING_TABLES, SharedValues, whole_row
 from raftkv.server.storage.wal import MARK_KEY, mark_value
 from raftkv.server.storage.wal_end import WalEnd
@@ -51,14 +54,7 @@ _FORMAT_2 = b"2 of raftkv 0.10"
 """From the first shared value on. Earlier versions print it in their refusal."""
 _WITH_JOURNAL = b" with an unfinished write, which only a later version can finish"
 _FORMAT_KEY = b"format"
-GENERATION_KEY = b"generation"
-_RESTART_ADVICE = "Exclude the data directory from cleaners of logs, and start the member again: it saves its data as it stops"
-_MOVED_ADVICE = (
-    "First look for it, because a folder above it may have been renamed: move it back or correct --data-dir, and start the member "
-    "again. The rest applies only if it is lost."
-)
 _READ_TABLES: list[Table] = [table for table in Table if table not in {Table.VALUES, Table.USES}]
-_STAGING_ROWS_PER_WRITE = 1000
 CLOSE_S = 10.0
 """How long `close` waits for the disk."""
 _UNSYNCED_BYTES = 4 * 1024 * 1024
@@ -68,28 +64,6 @@ _open_here: set[Path] = set()
 """Data directories that engines of this process have open. A POSIX lock cannot detect these: it never conflicts within a
 process, and is lost when the process closes any descriptor of the file (fcntl(2)).
 """
-
-
-class _Families:
-    """The column families of one generation."""
-
-    def __init__(self, database: Rdict, generation: int) -> None:
-        self.generation = generation
-        names = {table: family_name(table, generation) for table in Table}
-        self.tables: dict[Table, Rdict] = {table: database.get_column_family(name) for table, name in names.items()}
-        self.handles: dict[Table, ColumnFamily] = {
-            table: database.get_column_family_handle(name) for table, name in names.items()
-        }
-        self.getters: dict[Table, Callable[[bytes], bytes | None]] = {
-            table: family.get for table, family in self.tables.items()
-        }
-
-    def release(self) -> list[Rdict]:
-        """Releases the tables, which the caller must close."""
-        tables = list(self.tables.values())
-        self.tables.clear()
-        self.handles.clear()
-        return tables
 
 
 class RocksEngine:
@@ -104,7 +78,6 @@ class RocksEngine:
         self._tuning = Tuning(options)
         self._failure: Exception | None = None
         self._closed = False
-        self._cannot_check = False
         self._staging: RocksStaging | None = None
         self._views: weakref.WeakSet[RocksView] = weakref.WeakSet()
         # Keeps views and reads of shared values from beginning between a snapshot's commit on disk and the switch to its tables in memory.
@@ -116,8 +89,9 @@ class RocksEngine:
         if self._place in _open_here:
             raise DataDirLockedError(str(self._path))
         recovery.prepare(self._path)
-        self._database = _open_database(self._path, self._tuning)
+        self._database = open_database(self._path, self._tuning)
         self._wal_end = WalEnd(self._path)
+        self._file_check = FileCheck(self._path, self._database, self._wal_end)
         self._no_slowdown = WriteOptions()
         self._no_slowdown.no_slowdown = True
         self.stalls = WriteStalls(self._database.property_int_value)
@@ -201,7 +175,7 @@ class RocksEngine:
             else:
                 self.write_encoded(lambda: self._encode(stored, self._families.handles), sync=sync)
             if stored is not batch and any(stored.rows[Table.VALUES].values()):
-                _flush_first_file(self._families.tables[Table.VALUES])
+                flush_first_file(self._families.tables[Table.VALUES])
         except Exception as error:
             # Later references would lack their values, and at the next start a journal would overwrite later writes.
             self._failure = self._failure or error
@@ -226,7 +200,7 @@ class RocksEngine:
             self._write_step(families, part, {})
         self._write_step(families, Batch(), done, sync=sync)
 
-    def _finish_journal(self, families: _Families) -> None:
+    def _finish_journal(self, families: Families) -> None:
         is_marked = self._database.get(_FORMAT_KEY) == self._format + _WITH_JOURNAL
         done: Rows = {}
         while (part := self._database.get(key := journal.part_key(len(done)))) is not None:
@@ -236,7 +210,7 @@ class RocksEngine:
         if done:
             self._write_step(families, Batch(), {**done, _FORMAT_KEY: self._format}, sync=True)
 
-    def _write_step(self, families: _Families, batch: Batch, own_rows: Rows, *, sync: bool = False) -> None:
+    def _write_step(self, families: Families, batch: Batch, own_rows: Rows, *, sync: bool = False) -> None:
         def encode() -> WriteBatch:
             encoded = self._encode(batch, families.handles)
             for key, value in own_rows.items():
@@ -285,7 +259,7 @@ class RocksEngine:
             for table in Table:
                 self._check_open()
                 try:
-                    _compact(self._families.tables[table], self.free(), whole=table is Table.VALUES)
+                    compact_table(self._families.tables[table], self.free(), whole=table is Table.VALUES)
                 except Exception as error:
                     self._check_open()  # `close` cancels a compaction
                     raise storage_error(f"compact {table.name}", error) from error
@@ -303,44 +277,12 @@ class RocksEngine:
         return total
 
     def check_files(self) -> None:
-        """Raises StorageError if a file with data was deleted: writes to an open file succeed without its name. Blocks on the disk,
-        and may run beside everything else.
-        """
+        """Raises StorageError if a file with data was deleted. Blocks on the disk, and may run beside everything else."""
         try:
-            needed = self._needed_files()
-            missing = {file for file in needed.difference(self._path.iterdir()) if not file.exists()}
-            missing |= needed & {self._wal_end.replaced_file()}
-            # After a truncation RocksDB writes on at its old offset, so the file begins with zeros. `echo >` leaves one byte.
-            missing |= {file for file in needed if file.suffix == ".log" and not any(files.head_of(file)[1:])}
-            if missing:
-                missing &= self._needed_files()  # RocksDB itself may have deleted some meanwhile
-        except FileNotFoundError, NotADirectoryError:
-            missing = {self._path / files.CURRENT if self._path.is_dir() else self._path}
-        except OSError as error:  # such as too many open files
-            if not self._cannot_check:
-                log.warning("cannot check the data directory, retrying", reason=str(error))
-            self._cannot_check = True
-            return
-        if self._cannot_check:
-            log.info("the data directory can be checked again")
-        self._cannot_check = False
-        if missing == {self._path}:
-            self._failure = StorageError(f"{self._path} was deleted or moved while in use. {_MOVED_ADVICE} {LOST_DATA_ADVICE}")
-            raise self._failure
-        if missing:
-            self._failure = StorageError(
-                f"{min(missing)} was deleted, emptied, moved or replaced while in use. "
-                + (_RESTART_ADVICE if all(file.suffix == ".log" for file in missing) else LOST_DATA_ADVICE)
-            )
-            raise self._failure
-        with suppress(OSError):  # an outdated record is valid, too
-            files.rename_foreign_logs(self._path)
-            self._wal_end.record()
-
-    def _needed_files(self) -> set[Path]:
-        tables = [self._path / file["name"].lstrip("/") for file in self._database.live_files()]
-        logs = self._wal_end.needed_files(self._database.property_int_value(recovery.FIRST_NEEDED_LOG) or 0)
-        return {files.manifest_file(self._path), *tables, *logs}
+            self._file_check.run()
+        except StorageError as error:
+            self._failure = error
+            raise
 
     def close(self) -> None:
         """Also releases all views. A suspended scan keeps the directory locked until it is garbage-collected.
@@ -446,18 +388,18 @@ class RocksEngine:
                     put(key, value, handle)
         return encoded
 
-    def _settle(self) -> _Families:
+    def _settle(self) -> Families:
         """Checks the format, drops what a crash has left, and opens the tables."""
         try:
             self._check_format()
             generation = int(self._database.get(GENERATION_KEY) or 0)
             if generation:
-                _check_family(self._path, family_name(Table.AUTH, generation))
+                check_family(self._path, family_name(Table.AUTH, generation))
             if self._format == _FORMAT_2:
-                _check_family(self._path, family_name(Table.USES, generation))
-            _drop_other_generations(self._database, self._path, generation)
-            _create_missing(self._database, self._path, self._tuning, generation)
-            families = _Families(self._database, generation)
+                check_family(self._path, family_name(Table.USES, generation))
+            drop_other_generations(self._database, self._path, generation)
+            create_missing(self._database, self._path, self._tuning, generation)
+            families = Families(self._database, generation)
             families.tables[Table.VALUES].set_options(VALUES_OPTIONS)
             self._finish_journal(families)
         except StorageError:
@@ -491,7 +433,7 @@ class RocksEngine:
             with self._switch:  # not during a stall: the event loop creates views
                 if not self._append(encoded):
                     return False
-                self._families = _Families(self._database, generation)
+                self._families = Families(self._database, generation)
             return True
 
         try:
@@ -509,140 +451,3 @@ class RocksEngine:
         except Exception as error:
             self._failure = error
             raise storage_error("drop the replaced state", error) from error
-
-
-class RocksStaging:
-    """The next generation of the state tables. Its writes are not synced before the commit."""
-
-    def __init__(self, engine: RocksEngine, database: Rdict, tuning: Tuning, generation: int) -> None:
-        self._engine = engine
-        self._database = database
-        self._generation = generation
-        self._open = True
-        self._handles: dict[Table, ColumnFamily] = {}
-        try:
-            for table in Table:
-                if table.replicated:
-                    name = family_name(table, generation)
-                    database.create_column_family(name, tuning.family(table))
-                    self._handles[table] = database.get_column_family_handle(name)
-        except Exception as error:
-            raise storage_error("stage", error) from error
-
-    def add(self, table: Table, rows: Iterable[tuple[bytes, bytes]]) -> None:
-        self._check_open()
-        remaining = iter(rows)
-        while some := list(islice(remaining, _STAGING_ROWS_PER_WRITE)):
-            self._engine.write_encoded(partial(self._encode, self._handles[table], some), sync=False)
-
-    def _encode(self, handle: ColumnFamily, rows: list[tuple[bytes, bytes]]) -> WriteBatch:
-        batch = self._engine.new_batch()
-        for key, value in rows:
-            batch.put(key, value, handle)
-        return batch
-
-    def commit(self, batch: Batch) -> None:
-        self._check_open()
-        self.forget()
-        self._engine.switch_generation(batch, self._generation)
-
-    def abandon(self) -> None:
-        if not self._open:
-            return
-        self.forget()
-        try:
-            for table in Table:
-                if table.replicated:
-                    self._database.drop_column_family(family_name(table, self._generation))
-        except Exception as error:
-            raise storage_error("abandon a snapshot", error) from error
-
-    def forget(self) -> None:
-        """Takes no more rows, and releases the database. The next start drops the column families."""
-        self._open = False
-        self._handles.clear()
-
-    def _check_open(self) -> None:
-        if not self._open:
-            raise StorageError("this snapshot is no longer being received")
-
-
-def _flush_first_file(table: Rdict) -> None:
-    """The repair of a salvage drops the logged writes to a table without a file."""
-    try:
-        if not table.property_int_value("rocksdb.live-sst-files-size"):
-            table.flush()
-    except Exception as error:
-        raise storage_error("write", error) from error
-
-
-def _compact(table: Rdict, free_bytes: int, *, whole: bool) -> None:
-    """`compact_range` reports no errors. After one that succeeded, earlier files remain only in the last level. `whole`: rewrites
-    those too, because VALUES_OPTIONS delays their own compaction.
-    """
-    needed = table.property_int_value("rocksdb.estimate-live-data-size") or 0
-    if free_bytes < needed:  # a full volume would also fail the write-ahead log
-        raise OSError(f"needs {(needed >> 20) + 1} MiB of free space")
-    table.flush()
-    before = {file for level in _files_by_level(table) for file in level}
-    options = CompactOptions()
-    if whole:
-        options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
-    table.compact_range(None, None, options)
-    left = [level for level, found in enumerate(_files_by_level(table)) if found & before]
-    if 0 in left or len(left) > 1:
-        raise OSError("RocksDB could not write the new files; is the disk full?")
-
-
-def _files_by_level(table: Rdict) -> list[set[str]]:
-    levels = (table.property_value("rocksdb.sstables") or "").split("--- level ")[1:]
-    return [set(re.findall(r"^ (\d+):", level, re.MULTILINE)) for level in levels]
-
-
-def _open_database(path: Path, tuning: Tuning) -> Rdict:
-    """Opens the database with all its column families. A new one gets them now, which takes a third of the time and syncs that
-    creating each of them later would.
-    """
-    try:
-        exists = (path / "CURRENT").exists()
-        names = Rdict.list_cf(str(path), Options(raw_mode=True)) if exists else [family_name(table, 0) for table in Table]
-        families = {name: tuning.family(_table_of(name)) for name in names if name != "default"}
-        return Rdict(str(path), options=tuning.database(), column_families=families)
-    except Exception as error:
-        if "lock hold by current process" in str(error) or "While lock file" in str(error):
-            raise DataDirLockedError(str(path)) from error
-        raise recovery.open_error(path, error) from error
-
-
-def _check_family(path: Path, name: str) -> None:
-    """RocksDB skips the log's writes to column families that its manifest lacks. They are created in the order of Table."""
-    if name not in Rdict.list_cf(str(path), Options(raw_mode=True)):
-        raise StorageError(f"cannot open {path}: its MANIFEST is older than its write-ahead log. {LOST_DATA_ADVICE}")
-
-
-def _drop_other_generations(database: Rdict, path: Path, generation: int) -> None:
-    for name in Rdict.list_cf(str(path), Options(raw_mode=True)):
-        _, dot, number = name.partition(".")
-        if dot and int(number) != generation:
-            database.drop_column_family(name)
-
-
-def _create_missing(database: Rdict, path: Path, tuning: Tuning, generation: int) -> None:
-    """Creates the tables that the database lacks because an earlier version created it, or because its first start was cut off."""
-    existing = set(Rdict.list_cf(str(path), Options(raw_mode=True)))
-    for table in Table:
-        name = family_name(table, generation)
-        if name not in existing:
-            database.create_column_family(name, tuning.family(table))
-
-
-def family_name(table: Table, generation: int) -> str:
-    """The name of a table's column family."""
-    name = table.name.lower()
-    return f"{name}.{generation}" if table.replicated else name
-
-
-def _table_of(family: str) -> Table | None:
-    """The table of a column family; None if a later version created it."""
-    name = family.partition(".")[0].upper()
-    return Table[name] if name in Table.__members__ else None

@@ -11,7 +11,7 @@ from raftkv.errors import StorageError
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import PutRequest
 from raftkv.server.raft.messages import Entry, EntryKind
-from raftkv.server.storage import journal, rocks, shared_values
+from raftkv.server.storage import journal, rocks_families, shared_values
 from raftkv.server.storage.engine import Batch, Table
 from raftkv.server.storage.log import encode_entry
 from raftkv.server.storage.memory import MemoryEngine
@@ -298,11 +298,11 @@ def test_the_end_of_a_view_rewrites_no_file_of_values(tmp_path):
         values = engine._families.tables[Table.VALUES]
         put(engine, 1, b"key", bytes(1000))
         values.compact_range(None, None)  # only moves the file to the last level
-        files = rocks._files_by_level(values)
+        files = rocks_families._files_by_level(values)
         put(engine, 5, b"small", b"")
         engine.view().release()
         time.sleep(0.3)
-        assert rocks._files_by_level(values) == files
+        assert rocks_families._files_by_level(values) == files
 
 
 @pytest.mark.parametrize(("lost", "count", "kept"), [("MANIFEST", 30, 30), (".log", 30, 21), ("MANIFEST", 3, 3)])
