@@ -60,6 +60,11 @@ POINT_READ_TABLES = frozenset({Table.LIVE, Table.REQUESTS, Table.HISTORY})
 disk. A row of HISTORY exists, but is absent from all but one of the files that have versions of its key.
 """
 
+_COLLECTED_TABLES = frozenset({Table.HISTORY, Table.REVISIONS})
+"""Each compaction of the store makes RocksDB rewrite them. A put may wait for the sync of a whole new file, so their files are small.
+The multiplier applies from the third level in use, above 640 MiB, where small files would exceed the limit of open ones.
+"""
+
 VALUES_OPTIONS = {"bottommost_file_compaction_delay": "3600"}
 """In seconds; rocksdict has no setter for it. Otherwise the end of any view rewrites each new file of VALUES, mostly without freeing
 anything. Most large values are deleted sooner.
@@ -89,6 +94,7 @@ class Tuning:
         options.increase_parallelism(2)
         options.set_max_background_jobs(2)
         options.set_max_open_files(256)
+        options.set_table_cache_num_shard_bits(2)  # with 64 shards of four files, some are full long before that limit
         options.set_max_file_opening_threads(2)
         options.set_max_manifest_file_size(4 * _MIB)
         # Write table files to disk while they grow, so that a large flush does not delay the log's fdatasync. No effect with the
@@ -113,7 +119,11 @@ class Tuning:
         options.set_write_buffer_size(8 * _MIB)
         options.set_max_write_buffer_number(4)
         options.set_arena_block_size(256 * _KIB)
-        options.set_target_file_size_base(16 * _MIB)
+        if table in _COLLECTED_TABLES:
+            options.set_target_file_size_base(4 * _MIB)
+            options.set_target_file_size_multiplier(4)
+        else:
+            options.set_target_file_size_base(16 * _MIB)
         options.set_max_bytes_for_level_base(64 * _MIB)
         options.set_level_compaction_dynamic_level_bytes(True)
         # Two background threads keep up with 20,000 small writes a second; these triggers allow for bursts.

@@ -538,3 +538,14 @@ def test_view_does_not_wait_for_the_sync_of_a_received_snapshot(engine: RocksEng
     Database(engine, flush_wal=look_and_sync)
     staging.commit(Batch())
     assert seen == [[b"new"]]
+
+
+def test_the_history_is_rewritten_in_small_files(engine):
+    """A put may wait for the sync of a whole one."""
+    rng = random.Random(1)
+    for _ in range(12):
+        engine.write(Batch({Table.HISTORY: {rng.randbytes(8): rng.randbytes(1000) for _ in range(1000)}}), sync=False)
+    engine.compact()
+    sizes = [file["size"] for file in engine._database.live_files()]
+    assert sum(sizes) > 12_000_000
+    assert max(sizes) < 4_500_000
