@@ -79,13 +79,14 @@ def encode_plain(message: object) -> bytes | None:
     """Encodes a message as a frame. None: protobuf must do it."""
     if not isinstance(message, Message):
         return None
+    head = _head(message.source, message.target, message.term)
+    if isinstance(message, Append):
+        return _append_frame(head, message)
     field, body = _tag_and_body(message)
-    return None if body is None else _head(message.source, message.target, message.term) + bytes_field(field, body)
+    return None if body is None else b"".join((head, field, varint(len(body)), body))
 
 
 def _tag_and_body(message: Message) -> tuple[bytes, bytes | None]:
-    if isinstance(message, Append):
-        return _APPEND, _append_body(message)
     field, body = b"", None
     if isinstance(message, AppendReply):
         if not (message.reject or message.hint_index or message.hint_term):
@@ -103,17 +104,30 @@ def _tag_and_body(message: Message) -> tuple[bytes, bytes | None]:
     return field, body
 
 
-def _append_body(message: Append) -> bytes | None:
-    entries = _encode_entries(message.entries) if message.entries else b""
-    if entries is None:
-        return None
-    quiet = _APPEND_QUIET if message.quiet else b""
-    numbers = (
+def _append_frame(head: bytes, message: Append) -> bytes | None:
+    """Copies the data of the entries only once, because they may be large."""
+    parts = [b""]
+    terms: list[bytes] = []
+    size = 0
+    for entry in message.entries:
+        if entry[2]:
+            return None
+        terms.append(varint(entry[1]))
+        prefix = _ENTRIES_DATA + varint(len(entry[3]))
+        parts += (prefix, entry[3])
+        size += len(prefix) + len(entry[3])
+    before = (
         _number(_APPEND_PREV_INDEX, message.prev_index)
         + _number(_APPEND_PREV_TERM, message.prev_term)
         + _number(_APPEND_COMMIT, message.commit)
     )
-    return numbers + entries + quiet
+    if terms:
+        columns = _number(_ENTRIES_FIRST_INDEX, message.entries[0][0]) + bytes_field(_ENTRIES_TERMS, b"".join(terms))
+        before += _APPEND_ENTRIES + varint(len(columns) + size) + columns
+    after = _APPEND_QUIET if message.quiet else b""
+    parts[0] = head + _APPEND + varint(len(before) + size + len(after)) + before
+    parts.append(after)
+    return b"".join(parts)
 
 
 def _propose_body(message: Propose) -> bytes | None:
@@ -123,18 +137,6 @@ def _propose_body(message: Propose) -> bytes | None:
             return None
         parts += (_PROPOSE_DATA, varint(len(data)), data)
     return b"".join(parts)
-
-
-def _encode_entries(entries: tuple[Entry, ...]) -> bytes | None:
-    terms: list[bytes] = []
-    parts: list[bytes] = []
-    for entry in entries:
-        if entry[2]:
-            return None
-        terms.append(varint(entry[1]))
-        parts += (_ENTRIES_DATA, varint(len(entry[3])), entry[3])
-    columns = _number(_ENTRIES_FIRST_INDEX, entries[0][0]) + bytes_field(_ENTRIES_TERMS, b"".join(terms)) + b"".join(parts)
-    return bytes_field(_APPEND_ENTRIES, columns)
 
 
 def _number(field: bytes, number: int) -> bytes:
