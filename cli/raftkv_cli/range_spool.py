@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftkv.errors import CompactedError, FutureRevisionError, QuotaExceededError
+from raftkv.errors import CompactedError, FutureRevisionError, QuotaExceededError, RangeTooLargeError
 from raftkv.pb import kv, rpc
 from raftkv_cli.cli_context import CliContext
 from raftkv_cli.options.request_arguments import RangeArguments
@@ -67,14 +67,21 @@ class RangeSpool:
                     if request.revision:
                         raise
                     self._clear()
-                except (
-                    QuotaExceededError
-                ):  # a later page may begin below a tenant's prefix, whose quota the whole range does not use
+                except QuotaExceededError:
+                    # A later page may begin below a tenant's prefix, whose quota the whole range does not use.
                     self._clear()
                     break
                 else:
                     return
-        self._add(cli.call(lambda client: client.call(RANGE, request, metadata=metadata)))
+        try:
+            self._add(cli.call(lambda client: client.call(RANGE, request, metadata=metadata)))
+        except RangeTooLargeError as error:
+            if request.sort_target == rpc.RangeRequest.KEY:
+                raise
+            raise click.ClickException(
+                "the range is too large for one response, which --sort-by needs: omit --sort-by, "
+                "or raise --max-range-bytes on the members"
+            ) from error
 
     async def fill(self, parts: AsyncIterator[rpc.RangeResponse]) -> None:
         """Takes pages, or the parts of a stream."""

@@ -43,6 +43,8 @@ def test_a_range_above_its_limit_is_refused_and_can_be_read_in_other_ways():
                 client.range("k/", prefix=True, **options)
         with pytest.raises(ResponseTooLargeError, match="--max-range-bytes"):
             client.txn(success=[Get("k/", prefix=True)])
+        command = ("--endpoints", cluster.endpoints[0], "get", "k/", "--prefix")
+        assert b"omit --sort-by" in run_raftkv(*command, "--sort-by", "MODIFY").stderr
         with pytest.raises(HTTPError) as raised:
             through_gateway(cluster, limit=2)
         with raised.value as response:
