@@ -16,11 +16,11 @@ compactions drop.
 """
 
 import struct
-import zlib
 from bisect import bisect_left
 from collections.abc import Sequence
 
 from google.protobuf.message import DecodeError
+from zlib_ng.zlib_ng import crc32
 
 from raftkv.errors import CompactedLogError, StorageError, UnavailableLogError
 from raftkv.pb import raft as pb
@@ -212,7 +212,7 @@ def init_log(batch: Batch, *, index: int, term: int, current_term: int = 0) -> N
 def encode_entry(entry: Entry) -> bytes:
     """Encodes an entry as a row of LOG."""
     index, term, kind, data = entry
-    return _ROW.pack(zlib.crc32(data, zlib.crc32(_CHECKED.pack(index, term, kind))), term, kind) + data
+    return _ROW.pack(crc32(data, crc32(_CHECKED.pack(index, term, kind))), term, kind) + data
 
 
 def decode_entry(index: int, key: bytes, row: bytes) -> Entry:
@@ -227,7 +227,7 @@ def decode_entry(index: int, key: bytes, row: bytes) -> Entry:
         raise StorageError(f"log entry {index} is damaged: {len(row)} bytes")
     checksum, term, kind = _ROW.unpack_from(row)
     data = row[_ROW.size :]
-    if zlib.crc32(data, zlib.crc32(_CHECKED.pack(index, term, kind))) != checksum or kind not in _KINDS:
+    if crc32(data, crc32(_CHECKED.pack(index, term, kind))) != checksum or kind not in _KINDS:
         raise StorageError(f"log entry {index} is damaged: its checksum does not match")
     return Entry(index, term, _KINDS[kind], data)
 

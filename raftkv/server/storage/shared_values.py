@@ -132,9 +132,8 @@ class SharedValues:
     def _find_in_log(self, row: bytes, first: int, end: int) -> tuple[bytes, int] | None:
         """Returns the number of an entry that has row[first:end], and the offset in it. Earlier entries are applied, so it drops them."""
         size = end - first
-        probe = row[
-            first - 2 : first + min(size, _PROBE_BYTES)
-        ]  # with the end of the length, because a value may repeat itself
+        # With the end of the length, because a value may repeat itself.
+        probe = row[first - 2 : first + min(size, _PROBE_BYTES)]
         for number, entry in self._unapplied.items():
             excess = len(entry) - size
             if 0 < excess <= size // _MAX_EXCESS:

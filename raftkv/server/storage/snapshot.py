@@ -12,8 +12,9 @@ moved between a key and its value. TCP's own checksum misses one damaged packet 
 """
 
 import struct
-import zlib
 from collections.abc import Iterable, Iterator, Sequence
+
+from zlib_ng.zlib_ng import crc32
 
 from raftkv.errors import PeerError
 from raftkv.pb import raft as pb
@@ -126,13 +127,13 @@ def _chunks(view: Reader, table: Table, chunk_bytes: int) -> Iterator[tuple[list
 def _head_checksum(snapshot: SnapshotMetadata) -> int:
     voters, learners = snapshot.membership
     numbers = (snapshot.index, snapshot.term, len(voters), *voters, *learners)
-    return zlib.crc32(struct.pack(f">{len(numbers)}Q", *numbers))
+    return crc32(struct.pack(f">{len(numbers)}Q", *numbers))
 
 
 def _rows_checksum(checksum: int, table: Table, keys: list[bytes], values: list[bytes]) -> int:
     lengths = _lengths(keys) + _lengths(values)
-    checksum = zlib.crc32(struct.pack(">II", table, len(keys)) + lengths, checksum)
-    return zlib.crc32(b"".join(values), zlib.crc32(b"".join(keys), checksum))
+    checksum = crc32(struct.pack(">II", table, len(keys)) + lengths, checksum)
+    return crc32(b"".join(values), crc32(b"".join(keys), checksum))
 
 
 def _lengths(parts: Sequence[bytes]) -> bytes:

@@ -100,14 +100,14 @@ MUTANTS = (
             Edit(
                 LOG,
                 "encode_entry",
-                "return _ROW.pack(zlib.crc32(data, zlib.crc32(_CHECKED.pack(index, term, kind))), term, kind) + data",
-                "return _ROW.pack(zlib.crc32(data, zlib.crc32(_CHECKED.pack(0, term, kind))), term, kind) + data",
+                "return _ROW.pack(crc32(data, crc32(_CHECKED.pack(index, term, kind))), term, kind) + data",
+                "return _ROW.pack(crc32(data, crc32(_CHECKED.pack(0, term, kind))), term, kind) + data",
             ),
             Edit(
                 LOG,
                 "decode_entry",
-                "if zlib.crc32(data, zlib.crc32(_CHECKED.pack(index, term, kind))) != checksum",
-                "if zlib.crc32(data, zlib.crc32(_CHECKED.pack(0, term, kind))) != checksum",
+                "if crc32(data, crc32(_CHECKED.pack(index, term, kind))) != checksum",
+                "if crc32(data, crc32(_CHECKED.pack(0, term, kind))) != checksum",
             ),
         ),
         ("tests:tests/server/storage/test_log.py",),

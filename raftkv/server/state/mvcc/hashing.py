@@ -11,9 +11,10 @@ Ranges read LIVE, and watches REVISIONS. Both follow from HISTORY, so each repli
 changes the checksum, so sound replicas agree with those of earlier versions.
 """
 
-import zlib
 from collections.abc import Iterable
 from typing import NamedTuple
+
+from zlib_ng.zlib_ng import crc32
 
 from raftkv.server.state.mvcc.layout import REVISION_BYTES, version_prefix
 from raftkv.server.state.mvcc.read_view import ReadView, read_batches
@@ -85,20 +86,20 @@ class _DerivedTables:
                 self._prefix = prefix
             self._newest = value
             if name[-REVISION_BYTES:] >= self._first_kept:
-                self._sum += zlib.crc32(name)
+                self._sum += crc32(name)
 
     def subtract(self, table: Table, rows: list[Row]) -> None:
         for name, value in rows:
             if table == Table.LIVE:
-                self._sum -= zlib.crc32(value, zlib.crc32(version_prefix(name)))
+                self._sum -= crc32(value, crc32(version_prefix(name)))
             elif name >= self._first_kept:
-                self._sum -= zlib.crc32(version_prefix(value[1:]) + name)
+                self._sum -= crc32(version_prefix(value[1:]) + name)
 
     def difference(self) -> int:
         return (self._sum + self._live_checksum()) & 0xFFFFFFFF
 
     def _live_checksum(self) -> int:
-        return zlib.crc32(self._newest, zlib.crc32(self._prefix)) if self._newest else 0
+        return crc32(self._newest, crc32(self._prefix)) if self._newest else 0
 
 
 class _RetainedVersions:
@@ -143,4 +144,4 @@ def _add(checksum: int, rows: Iterable[Row]) -> int:
     pieces: list[bytes] = []
     for name, value in rows:
         pieces += (name, len(value).to_bytes(_LENGTH_BYTES, "big"), value)
-    return zlib.crc32(b"".join(pieces), checksum)
+    return crc32(b"".join(pieces), checksum)
