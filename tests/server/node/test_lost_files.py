@@ -261,3 +261,23 @@ def test_a_corrupt_single_member_raises_the_alarm_and_is_rescued_by_a_snapshot(r
     node.start()
     put_keys(node, 1, 2)
     assert count_keys(node) == 6
+
+
+@pytest.mark.parametrize("lost", ["CURRENT", "MANIFEST-*"])
+def test_a_salvage_reads_more_table_files_than_it_may_open(lost, raftkv_node, tmp_path):
+    (node,) = raftkv_node.nodes
+    put_keys(node, 10)
+    node.process.terminate()
+    with closing(RocksEngine(node.data)) as engine:
+        for number in range(250):
+            engine.write(Batch({Table.VALUES: {number.to_bytes(8): b"value"}}), sync=False)
+            engine._families.tables[Table.VALUES].flush()
+    assert len(list(node.data.glob("*.sst"))) > 200
+    for file in node.data.glob(lost):
+        file.unlink()
+    command = [sys.executable, "-m", "raftkv_cli.main", "snapshot", "restore", node.data, "--salvage", "--allow-anonymous"]
+    limited = ["sh", "-c", 'ulimit -n 200; exec "$@"', "sh", *command, "--data-dir", tmp_path / "salvaged"]
+    done = subprocess.run(limited, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    with closing(RocksEngine(tmp_path / "salvaged")) as engine:
+        assert len(list(engine.scan(Table.LIVE))) == 10
