@@ -63,7 +63,7 @@ def _barrier(trial: Trial, client: Any) -> None:
 
 
 def _party(trial: Trial, client: Any) -> None:
-    members, seen = [value.hex() for value in trial.values(trial.repeats).values()], []
+    members, seen = [value.hex()[: len(value)] for value in trial.values(trial.repeats).values()], []
     with trial.timed(trial.repeats):
         for data in members:
             party = client.Party(trial.name, data)
