@@ -334,6 +334,10 @@ def restore(
     hide_new_files()
     source = nullcontext(file) if file.is_dir() else as_regular_file(file)
     with cleanup_on_stop(), source as plain, _progress("restored") as report, redirect_stdout(sys.stderr):  # for warnings
+        if salvage:
+            from raftkv.server.node.descriptors import raise_open_file_limit
+
+            raise_open_file_limit()
         identity = restore_file(plain, directory, new, report, check=not skip_hash_check, salvage=salvage)
     click.echo(f"Restored {file} to {directory}: member {identity.node_id:x} of cluster {identity.cluster_id:x}")
     if len(new.members) == 1:

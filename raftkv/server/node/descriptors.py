@@ -12,10 +12,8 @@ RESERVED = 640
 """256 tables that RocksDB keeps open (storage/rocks_options.py), its log and new files, and 256 connections of peers."""
 
 
-def connections_within_limit(wanted: int, servers: int = 1) -> int:
-    """Raises the soft limit of descriptors to the hard one. Returns how many client connections it allows each of several servers,
-    at most `wanted`.
-    """
+def raise_open_file_limit() -> int:
+    """Raises the soft limit of descriptors to the hard one. Returns the limit."""
     limit, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     if limit != most:
         try:
@@ -23,6 +21,14 @@ def connections_within_limit(wanted: int, servers: int = 1) -> int:
             limit = most
         except (OSError, ValueError) as error:
             log.warning("cannot raise the limit of open files", soft=limit, hard=most, reason=str(error))
+    return limit
+
+
+def connections_within_limit(wanted: int, servers: int = 1) -> int:
+    """Raises the soft limit of descriptors to the hard one. Returns how many client connections it allows each of several servers,
+    at most `wanted`.
+    """
+    limit = raise_open_file_limit()
     if limit == resource.RLIM_INFINITY:
         return wanted
     allowed = min(wanted, (limit - min(RESERVED, limit // 2)) // servers)

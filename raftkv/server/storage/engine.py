@@ -26,6 +26,7 @@ LOST_DATA_ADVICE = (
     "--initial-cluster-state auto, or replace it with `raftkv member remove` and `raftkv member add`. If it is the only member, "
     "restore a backup, or keep what is left with `raftkv snapshot restore DIRECTORY --salvage`"
 )
+_ADVICE = {errno.ENOSPC: FULL_DISK_ADVICE, errno.EMFILE: "raise the limit of open files (ulimit -n), then try again"}
 
 
 class Table(IntEnum):
@@ -178,5 +179,5 @@ class Engine(Reader, Protocol):
 
 def storage_error(act: str, error: Exception) -> StorageError:
     """The error of an engine that cannot do `act`."""
-    advice = f"; {FULL_DISK_ADVICE}" if os.strerror(errno.ENOSPC) in str(error) else ""
+    advice = "".join([f"; {text}" for number, text in _ADVICE.items() if os.strerror(number) in str(error)])
     return StorageError(f"cannot {act}: {error}{advice}")

@@ -18,8 +18,6 @@ from raftkv.server.storage.shared_values import whole_row
 log = structlog.get_logger(__name__)
 
 _MANIFEST = re.compile("MANIFEST-[0-9]+")
-_MAX_OPEN_FILES = 128
-"""By default RocksDB opens all table files. A salvage has several copies open beside the new database, often under a limit of 1,024."""
 
 
 def copy_remains(directory: Path, copy: Path) -> None:
@@ -85,7 +83,7 @@ def _open_or_repair(path: str) -> Rdict:
 
 
 def _open(path: str) -> Rdict:
+    """Opens all table files, so that a damaged one causes a repair. Opened later, it would end the scan of its table."""
     options = Options(raw_mode=True)
     options.set_wal_recovery_mode(DBRecoveryMode.skip_any_corrupted_record())
-    options.set_max_open_files(_MAX_OPEN_FILES)
     return Rdict(path, options, {name: Options(raw_mode=True) for name in Rdict.list_cf(path, options) if name != "default"})

@@ -264,7 +264,7 @@ def test_a_corrupt_single_member_raises_the_alarm_and_is_rescued_by_a_snapshot(r
 
 
 @pytest.mark.parametrize("lost", ["CURRENT", "MANIFEST-*"])
-def test_a_salvage_reads_more_table_files_than_it_may_open(lost, raftkv_node, tmp_path):
+def test_a_salvage_raises_its_limit_of_open_files_or_refuses(lost, raftkv_node, tmp_path):
     (node,) = raftkv_node.nodes
     put_keys(node, 10)
     node.process.terminate()
@@ -276,8 +276,15 @@ def test_a_salvage_reads_more_table_files_than_it_may_open(lost, raftkv_node, tm
     for file in node.data.glob(lost):
         file.unlink()
     command = [sys.executable, "-m", "raftkv_cli.main", "snapshot", "restore", node.data, "--salvage", "--allow-anonymous"]
-    limited = ["sh", "-c", 'ulimit -n 200; exec "$@"', "sh", *command, "--data-dir", tmp_path / "salvaged"]
-    done = subprocess.run(limited, capture_output=True, text=True, check=False)
+
+    def salvage(limit):
+        limited = ["sh", "-c", f'ulimit {limit}; exec "$@"', "sh", *command, "--data-dir", tmp_path / "salvaged"]
+        return subprocess.run(limited, capture_output=True, text=True, check=False)
+
+    refused = salvage("-n 200")
+    assert refused.returncode == 1
+    assert "ulimit -n" in refused.stderr.splitlines()[-1]
+    done = salvage("-Sn 200")
     assert done.returncode == 0, done.stderr
     with closing(RocksEngine(tmp_path / "salvaged")) as engine:
         assert len(list(engine.scan(Table.LIVE))) == 10
