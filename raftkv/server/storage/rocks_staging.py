@@ -1,9 +1,9 @@
 """Writes a received snapshot into the next generation of RocksDB's column families (`rocks_families`)."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from rocksdict import ColumnFamily, Rdict, WriteBatch
 
@@ -12,16 +12,23 @@ from raftkv.server.storage.engine import Batch, Table, storage_error
 from raftkv.server.storage.rocks_families import family_name
 from raftkv.server.storage.rocks_options import Tuning
 
-if TYPE_CHECKING:
-    from raftkv.server.storage.rocks import RocksEngine
-
 _STAGING_ROWS_PER_WRITE = 1000
+
+
+class _Writer(Protocol):
+    """The part of RocksEngine that writes."""
+
+    def new_batch(self) -> WriteBatch: ...
+
+    def write_encoded(self, encode: Callable[[], WriteBatch], *, sync: bool) -> None: ...
+
+    def switch_generation(self, batch: Batch, generation: int) -> None: ...
 
 
 class RocksStaging:
     """The next generation of the state tables. Its writes are not synced before the commit."""
 
-    def __init__(self, engine: RocksEngine, database: Rdict, tuning: Tuning, generation: int) -> None:
+    def __init__(self, engine: _Writer, database: Rdict, tuning: Tuning, generation: int) -> None:
         self._engine = engine
         self._database = database
         self._generation = generation
