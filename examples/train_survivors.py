@@ -1,4 +1,4 @@
-r"""A training with DDP whose workers outlive the failures of others, so that no step is lost. The guide is docs/training/survivors.md#workers-that-stay.
+r"""A training with DDP whose workers outlive the failures of others, so that no step is lost. The guide is docs/training/survivors.md#in-process-recovery-workers-that-stay.
 
     raftkv dev
     torchrun --nnodes 1:4 --nproc-per-node 2 --max-restarts 100 \

@@ -4,7 +4,7 @@ StoreServer   serves TCPStore's clients from a thread of this process; workers c
 Store         a torch.distributed.Store over the same keys, for use in this process
 
 The modules `checkpoint`, `lightning` and `transformers` connect training frameworks to a job (docs/training/frameworks.md).
-The module `worlds` keeps the processes of workers when their world ends (docs/training/survivors.md#workers-that-stay).
+The module `worlds` keeps the processes of workers when their world ends (docs/training/survivors.md#in-process-recovery-workers-that-stay).
 raftkv.tcpstore implements the endpoint, and does not need torch.
 """
 

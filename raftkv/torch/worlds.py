@@ -1,4 +1,4 @@
-"""Keeps a worker's process when its world ends, and calls the program's function again in the next one. The guide is docs/training/survivors.md#workers-that-stay.
+"""Keeps a worker's process when its world ends, and calls the program's function again in the next one. The guide is docs/training/survivors.md#in-process-recovery-workers-that-stay.
 
     @in_each_world
     def main():

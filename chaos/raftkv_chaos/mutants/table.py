@@ -20,7 +20,7 @@ FOUND = Path(__file__).with_name("found.toml")
 HEAD = """\
 # Results of the planted bugs
 
-`make mutants` writes this page, and `build/mutants.md` with the check and the seed that found each [planted bug](simulator.md#planted-bugs)."""
+`make mutants` writes this page, and `build/mutants.md` with the check and the seed that found each [planted bug](simulator.md#mutation-testing-with-planted-bugs)."""
 FOOT = """\
 A bug counts for the first check that found it, although other checks may find it, too. The *simulator* runs its general workloads, and
 knows nothing of the bug. The *rigs* run the Raft module alone through random elections and messages that are too rare in whole clusters. The *tests*
