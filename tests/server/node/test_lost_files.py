@@ -2,16 +2,18 @@
 
 import os
 import pty
+import re
 import shutil
 import subprocess
 import sys
 import urllib.error
 import urllib.request
 from contextlib import closing, suppress
+from pathlib import Path
 
 import pytest
 
-from raftkv.client import BlockingClient
+from raftkv.client import BlockingClient, Put
 from raftkv.errors import CorruptClusterError
 from raftkv.server.storage.engine import Batch, Table
 from raftkv.server.storage.rocks import RocksEngine
@@ -167,6 +169,75 @@ def test_a_salvage_loses_and_names_only_the_key_whose_large_value_is_damaged(raf
     node.start()
     with BlockingClient(node.endpoint, timeout=60) as client:
         assert {kv.key: kv.value for kv in client.range("/", prefix=True).kvs} == values
+
+
+def salvaged(node, tmp_path):
+    """Returns the keys with their values, and the lines that the salvage printed."""
+    printed = restore(node, node.data.rename(tmp_path / "damaged"), "--salvage", "--allow-anonymous")
+    node.start()
+    with BlockingClient(node.endpoint, timeout=60) as client:
+        return {kv.key: kv.value for kv in client.range("/", prefix=True).kvs}, printed.splitlines()
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("damage", [Path.unlink, lambda file: file.write_bytes(b"")], ids=["deleted", "emptied"])
+def test_a_salvage_keeps_the_last_writes_after_the_loss_of_the_only_file_with_large_values(damage, raftkv_node, tmp_path):
+    (node,) = raftkv_node.nodes
+    values = {b"/first": os.urandom(100_000), b"/small": b"old"}
+    with BlockingClient(node.endpoint, timeout=60) as client:
+        client.put("/small", "old")
+        raftkv_node.wait_until(lambda: client.put("/first", bytes(100_000)) and "now has format 2" in node.log.read_text())
+        client.put("/first", values[b"/first"])
+        client.defragment()
+        values |= {b"/small": b"new", b"/large": os.urandom(100_000)}
+        client.txn(success=[Put("/large", values[b"/large"]), Put("/small", "new")])
+        client.put("/last", "")  # its sync includes the applied transaction
+    node.kill()
+    (file,) = (file for file in node.data.glob("*.sst") if values[b"/first"][50_000:50_020] in file.read_bytes())
+    damage(file)
+    found, printed = salvaged(node, tmp_path)
+    assert [line.split()[-1] for line in printed if "key lost" in line] == ["key=/first"]
+    assert {key: found.get(key) for key in values} == values | {b"/first": None}
+
+
+@pytest.mark.parametrize("damaged", [(100, 300), (0, 399), (200, 200)], ids=["apart", "first and last", "the same key"])
+def test_a_salvage_reads_past_damaged_blocks_of_both_tables(damaged, raftkv_node, tmp_path):
+    (node,) = raftkv_node.nodes
+    values = {b"/%03d" % number: os.urandom(1000) for number in range(400)}
+    with BlockingClient(node.endpoint, timeout=60) as client:
+        for key, value in values.items():
+            client.put(key, value)
+        client.defragment()
+    node.process.terminate()
+    for table, number in zip((b"live.0", b"history.0"), damaged, strict=True):
+        (file,) = (file for file in node.data.glob("*.sst") if table in file.read_bytes())
+        file.write_bytes(file.read_bytes().replace(values[b"/%03d" % number][500:520], bytes(20)))
+    for file in node.data.glob("[0-9]*.log"):
+        file.unlink()
+    found, printed = salvaged(node, tmp_path)
+    assert found.items() <= values.items()
+    gaps = [re.search(r"after=(\S*) before=(\S*)", line).groups() for line in printed if "rows are unreadable" in line]
+    assert len(gaps) == 2
+    lost = {key.decode() for key in values.keys() - found.keys()}
+    assert lost == {key.decode() for key in values if all(after < key.decode() < (before or "~") for after, before in gaps)}
+    assert len(lost) in (range(1, 10) if damaged[0] == damaged[1] else [0])
+
+
+def test_a_salvage_keeps_the_table_files_that_an_outdated_manifest_lacks(raftkv_node, tmp_path):
+    (node,) = raftkv_node.nodes
+    put_keys(node, 20)
+    with BlockingClient(node.endpoint, timeout=60) as client:
+        client.defragment()
+        (manifest,) = node.data.glob("MANIFEST-*")
+        outdated = manifest.read_bytes()
+        client.put("/later", "")
+        client.compact(client.delete("/1/0").header.revision, physical=True)
+        client.compact(client.put("/last", "").header.revision, physical=True)
+        client.defragment()
+    node.kill()
+    manifest.write_bytes(outdated)
+    found, _ = salvaged(node, tmp_path)
+    assert found.keys() == {b"/later", b"/last", *(b"/1/%d" % number for number in range(1, 20))}
 
 
 def test_a_salvage_applies_the_log_before_a_torn_write(raftkv_node, tmp_path):

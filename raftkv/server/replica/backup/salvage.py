@@ -129,7 +129,7 @@ def _versions(remains: Remains, copy: int) -> Iterator[_Version]:
     live = (_Version(key, compared_number(row_head(row), key, Compare.MOD), row, copy) for key, row in remains.rows(Table.LIVE))
     history = (
         _Version(layout.decode_key(row), layout.decode_revision(row)[0], encoded, copy)
-        for row, encoded in remains.rows(Table.HISTORY)
+        for row, encoded in remains.rows(Table.HISTORY, layout.decode_key)
     )
     return iter(heapq.merge(live, history))
 
