@@ -21,9 +21,9 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 ROOT = Path(__file__).resolve().parent
 PACKAGES = ("raftkv", "cli/raftkv_cli", "chaos/raftkv_chaos", "jepsen_like/raftkv_jepsen")
 NATIVE = (
-    "raftkv/clock.py",
-    "raftkv/reply.py",
-    "raftkv/wire.py",
+    "raftkv/_runtime/clock.py",
+    "raftkv/server/reply.py",
+    "raftkv/_net/wire.py",
     "raftkv/server/raft/*.py",
     "raftkv/server/state/mvcc/*.py",
     "raftkv/server/watch/*.py",

@@ -17,7 +17,7 @@ from typing import Any
 import grpc
 from google.protobuf.message import Message
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.pb import rpc
 from raftkv.recipes.requests import put
 from raftkv_chaos.rigs.calls import CHANNEL_OPTIONS, Caller

@@ -13,6 +13,7 @@ from functools import partial
 from random import Random
 from typing import NamedTuple, cast
 
+from raftkv._net.wire import PREFIX_BYTES, frame_message
 from raftkv.client.jobs.participant import DISCONNECT_GRACE_S
 from raftkv.client.transport.lease_keepalive import DISCONNECT_GRACE_HEADER
 from raftkv.client.transport.retry import backoff
@@ -20,7 +21,6 @@ from raftkv.errors import Code
 from raftkv.pb.rendezvous import GATHERING, MEMBER, JobSettings, JoinRequest, LookRequest, RendezvousResponse
 from raftkv.pb.rpc import LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from raftkv.server.http2 import frames, hpack
-from raftkv.wire import PREFIX_BYTES, frame_message
 
 RENDEZVOUS = "/raftkv.v1.Rendezvous/"
 GRANT = "/etcdserverpb.Lease/LeaseGrant"

@@ -13,7 +13,7 @@ from typing import Any
 
 from benchmarks.bench import Bench
 from benchmarks.figures import Quantity, Row
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.server_cluster import NotReadyError, ServerCluster, ServerNode
 

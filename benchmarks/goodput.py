@@ -31,8 +31,8 @@ from benchmarks.goodput_account import account, worlds_in
 from benchmarks.goodput_tables import HANG_S, TARGETS, Run, append_runs, read_runs, tables
 from benchmarks.kills import CLOCK, DOCUMENT, LIMIT_S
 from benchmarks.section import write_section
+from raftkv._runtime.clock import unix_time
 from raftkv.client import BlockingClient
-from raftkv.clock import unix_time
 from raftkv.preloaded.server import PreloadedServer, worker_behind
 from raftkv.testing.ports import Ports
 from raftkv_chaos.rigs.raftkv import RaftkvCluster

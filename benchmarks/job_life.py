@@ -21,9 +21,9 @@ from benchmarks.job_nodes import JOB, LEAVING, LIMIT_S, NodeProcess, PhaseFailed
 from benchmarks.large_group import GroupCost, group_rows, measure_group
 from benchmarks.machine import cpu_seconds, facts, resident_bytes
 from benchmarks.section import write_section
+from raftkv._cluster.config import ServerConfig
+from raftkv._runtime.clock import SystemClock
 from raftkv.client import Client, Round
-from raftkv.clock import SystemClock
-from raftkv.config import ServerConfig
 from raftkv.pb.rendezvous import JobStatus
 from raftkv.server.node.descriptors import RESERVED
 from raftkv.server.state.jobs.awaited import MAX_READINGS

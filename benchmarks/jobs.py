@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 from benchmarks.agents import Crowd
 from benchmarks.machine import cpu_seconds, facts, resident_bytes
 from benchmarks.section import write_section
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.pb.command import Command, ExpireLeases
 from raftkv.pb.rendezvous import JobChange, JobRules, JobSettings, JoinRequest, Rejoin
 from raftkv.pb.rpc import LeaseGrantRequest

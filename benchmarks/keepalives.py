@@ -21,8 +21,8 @@ from benchmarks.figures import REFERENCE, Quantity, Row
 from benchmarks.load import LoadFailedError
 from benchmarks.machine import wait_until_idle
 from benchmarks.production import PREFIXES, ROOT, USER, Certificates, secured
+from raftkv._runtime.clock import SystemClock
 from raftkv.client import BlockingClient, Client
-from raftkv.clock import SystemClock
 from raftkv.pb import rpc
 from raftkv.pb.rendezvous import JobSettings
 from raftkv.recipes.requests import prefix_end, put

@@ -3,7 +3,7 @@
 import os
 import time
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 
 CLOCK = SystemClock()
 print(f"started {CLOCK.now()} rank {os.environ['RANK']} pid {os.getpid()}", flush=True)

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.section import write_section
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.testing.ports import Ports
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.torchrun import TORCHRUN, Torchrun, TorchrunJob, rendezvous_flags

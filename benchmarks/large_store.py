@@ -10,7 +10,7 @@ from benchmarks.bench import Bench
 from benchmarks.figures import Quantity, Row
 from benchmarks.load import LoadFailedError, LoadStats
 from benchmarks.machine import cpu_seconds, peak_resident_bytes, written_bytes
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.calls import CallFailedError, Failure
 from raftkv_chaos.rigs.server_cluster import NotReadyError, ServerCluster, ServerNode

@@ -14,7 +14,7 @@ from benchmarks.aged_store import PREFIX, PREFIX_END, TIMEOUT_S, WrongAnswerErro
 from benchmarks.bench import NODES, Bench
 from benchmarks.figures import Quantity, Row
 from benchmarks.machine import cpu_seconds, wait_until_idle, written_bytes
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.calls import CHANNEL_OPTIONS, CallFailedError
 from raftkv_chaos.rigs.server_cluster import NotReadyError, ServerCluster

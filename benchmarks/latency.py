@@ -19,8 +19,8 @@ from statistics import mean
 from benchmarks.bench import Bench
 from benchmarks.figures import Quantity, Row
 from benchmarks.load import ToolMissingError
+from raftkv._runtime.clock import SystemClock
 from raftkv.client import Client
-from raftkv.clock import SystemClock
 from raftkv.testing.ports import Ports
 from raftkv_chaos.live.relay import HOST, Relay
 from raftkv_chaos.live.wire import LinkFaults, Wire

@@ -21,7 +21,7 @@ from benchmarks.bench import Bench
 from benchmarks.figures import INTERPRETED, TARGET, Figures, Quantity, Row
 from benchmarks.machine import cpu_seconds, peak_resident_bytes, reset_peak_resident_bytes, wait_until_idle
 from benchmarks.report import MISSING, markdown_table, ratio_cell, rounded, with_failures
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv_chaos.rigs.calls import CallFailedError
 
 FACTORS = {"N": 1, "10 N": 10}

@@ -12,12 +12,12 @@ from benchmarks.bench import NODES, Bench
 from benchmarks.figures import TARGET, Quantity, Row
 from benchmarks.load import LoadFailedError
 from benchmarks.rounds import EtcdloadWorkload, measure, servers_cpu_seconds, warm_up, workloads
+from raftkv._cluster.tls.authority import CA, Authority
+from raftkv._runtime.clock import unix_time
 from raftkv.client import BlockingClient, TLSConfig
-from raftkv.clock import unix_time
 from raftkv.pb import rpc
 from raftkv.pb.auth import Permission, UserAddOptions
 from raftkv.recipes.requests import prefix_end
-from raftkv.tls.authority import CA, Authority
 from raftkv_chaos.rigs.calls import Caller
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.server_cluster import ServerCluster, ServerNode

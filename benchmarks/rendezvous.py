@@ -29,7 +29,7 @@ from torch.distributed.elastic.rendezvous.dynamic_rendezvous import create_handl
 from benchmarks.blob_backend import BlobBackend
 from benchmarks.section import write_section
 from benchmarks.stores import own_server
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.torch._launch.handler import create_handler
 from raftkv_chaos.rigs.etcd import EtcdCluster
 from raftkv_chaos.rigs.raftkv import RaftkvCluster

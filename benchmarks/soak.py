@@ -22,8 +22,8 @@ import psutil
 
 from benchmarks.machine import cpu_seconds, resident_bytes
 from benchmarks.soak_applications import Applications, Measured
+from raftkv._runtime.clock import SystemClock
 from raftkv.client import Client
-from raftkv.clock import SystemClock
 from raftkv.errors import RaftKVError
 from raftkv.pb.rendezvous import JobSettings
 from raftkv_chaos.rigs.raftkv import RaftkvCluster

@@ -28,7 +28,7 @@ from benchmarks import nccl_options
 from benchmarks.large_group import ADDRESSES, address_bytes
 from benchmarks.machine import cpu_seconds
 from benchmarks.section import write_section
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.store_endpoint import endpoint, endpoint_process
 

@@ -9,7 +9,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from benchmarks.load import ToolMissingError
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.embed.process import Process
 from raftkv.errors import NotReadyError
 from raftkv.testing.ports import Ports

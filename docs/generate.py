@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import fields
 from pathlib import Path
 
+from raftkv._cluster.config import ServerConfig
 from raftkv.client.jobs.options import ADOPT_OPTIONS, EMBED_OPTIONS, JOB_OPTIONS, NODE_OPTIONS, TORCHRUN_OPTIONS
-from raftkv.config import ServerConfig
 from raftkv_cli.options.etcd_flags import ETCD_FLAGS, Support
 
 DOCS = Path(__file__).parent

@@ -12,7 +12,7 @@ def build() -> str:
 
     Checks one of these modules, because a build compiles all of them or none.
     """
-    module = find_spec("raftkv.wire")
+    module = find_spec("raftkv._net.wire")
     return "interpreted" if module is None or str(module.origin).endswith(".py") else "compiled"
 
 

@@ -14,6 +14,6 @@ def wants_adoption() -> bool:
 
 def log_declined(reason: str) -> None:
     """Prints the line of a launch that is not adopted."""
-    from raftkv.log_line import log_line  # noqa: PLC0415  # see the module's docstring
+    from raftkv._runtime.log_line import log_line  # noqa: PLC0415  # see the module's docstring
 
     log_line(f"declined this launch, which runs as without {ADOPT}: {reason}")

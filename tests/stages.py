@@ -17,7 +17,7 @@ from fnmatch import fnmatch
 from pathlib import Path
 from typing import NamedTuple
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 
 ROOT = Path(__file__).parents[1]
 LIMIT_S = 30 * 60

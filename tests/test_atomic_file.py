@@ -2,7 +2,7 @@ import os
 
 import pytest
 
-from raftkv.atomic_file import replace_file
+from raftkv._runtime.atomic_file import replace_file
 
 
 def test_writers_that_overlap_use_different_temporary_files(tmp_path, monkeypatch):

@@ -1,4 +1,4 @@
-from raftkv.clock import TokenBucket
+from raftkv._runtime.clock import TokenBucket
 
 
 def test_token_bucket_allows_a_burst_and_then_its_rate() -> None:

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from raftkv.config import ServerConfig, parse_cluster, parse_duration, parse_url, parse_urls
+from raftkv._cluster.config import ServerConfig, parse_cluster, parse_duration, parse_url, parse_urls
+from raftkv._runtime.setting_text import clean_text
 from raftkv.errors import ConfigError
 from raftkv.server.node.component_settings import server_options
-from raftkv.setting_text import clean_text
 
 
 def test_defaults_are_a_single_node() -> None:

@@ -7,7 +7,7 @@ import threading
 import pytest
 import uvloop
 
-from raftkv import dns
+from raftkv._net import dns
 from tests.client import programs
 
 HEALTHY_PORT = 1
@@ -95,7 +95,7 @@ def test_a_hanging_name_does_not_delay_the_exit(prelude):
     programs.run(f"""
         {prelude}
         import asyncio, contextlib, socket, threading
-        from raftkv import dns
+        from raftkv._net import dns
 
         socket.getaddrinfo = lambda *_: threading.Event().wait()
         with contextlib.suppress(TimeoutError):
@@ -110,7 +110,7 @@ def test_a_forked_child_looks_up_names(prelude):
         import warnings; warnings.simplefilter("ignore")  # Python's about forks
         {prelude}
         import asyncio, os
-        from raftkv import dns
+        from raftkv._net import dns
 
         assert asyncio.run(dns.look_up("localhost", 1))
         child = os.fork()
@@ -127,7 +127,7 @@ def test_uvloop_looks_up_names_under_monkey_patches(patch):
     programs.run(f"""
         import gevent.monkey; gevent.monkey.{patch}
         import asyncio, os, uvloop
-        from raftkv import dns
+        from raftkv._net import dns
 
         async def main():
             for _ in range(30):

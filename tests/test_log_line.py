@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from raftkv.log_line import log_line
+from raftkv._runtime.log_line import log_line
 
 
 def test_a_line_names_raftkv(capsys):
@@ -16,7 +16,9 @@ def test_a_line_names_raftkv(capsys):
 def test_a_program_whose_log_has_no_reader_goes_on_and_exits_with_0(before):
     reader, writer = os.pipe()
     os.close(reader)
-    program = f"import sys; from raftkv.log_line import log_line; {before}; log_line('a'); log_line('b'); print('went on')"
+    program = (
+        f"import sys; from raftkv._runtime.log_line import log_line; {before}; log_line('a'); log_line('b'); print('went on')"
+    )
     environment = os.environ | {"PYTHONUNBUFFERED": ""}
     ended = subprocess.run([sys.executable, "-c", program], stdout=subprocess.PIPE, stderr=writer, env=environment, check=False)
     os.close(writer)

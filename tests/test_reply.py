@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftkv.reply import Reply
+from raftkv.server.reply import Reply
 
 
 def test_the_callback_runs_within_set_result() -> None:

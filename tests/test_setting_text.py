@@ -3,7 +3,7 @@
 import click
 import pytest
 
-from raftkv.setting_text import duration_s, size_bytes
+from raftkv._runtime.setting_text import duration_s, size_bytes
 from raftkv_cli.options.parameter_types import Seconds, WholeDuration
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.errors import ConfigError
-from raftkv.telemetry import LogOutputs
+from raftkv.server.node.logs import LogOutputs
 
 LINE = "x" * 10_000 + "\n"
 

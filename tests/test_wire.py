@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from raftkv._net.wire import GZIP, MessageReader, decompress, frame_message, read_varint, varint
 from raftkv.errors import MalformedRequestError, MessageTooLargeError
 from raftkv.pb.command import RequestId
-from raftkv.wire import GZIP, MessageReader, decompress, frame_message, read_varint, varint
 
 
 @given(st.integers(0, (1 << 64) - 1))

@@ -16,7 +16,7 @@ from google.protobuf.message import Message
 
 from benchmarks.aged_store import BATCH_OPERATIONS, TIMEOUT_S, WrongAnswerError
 from benchmarks.machine import cpu_seconds, wait_until_idle
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.errors import Code
 from raftkv.pb import rpc
 from raftkv.recipes.requests import put, under

@@ -12,7 +12,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
-from raftkv.atomic_file import replace_file
+from raftkv._runtime.atomic_file import replace_file
 from raftkv.errors import SnapshotFileError
 from raftkv_cli.files import delete_abandoned_parts
 

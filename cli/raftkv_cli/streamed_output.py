@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from types import TracebackType
 from typing import Self
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv_cli.cli_context import CliContext
 from raftkv_cli.formats import OutputStyle, Printable, go, render
 from raftkv_cli.progress import ProgressBar

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Executor
 from dataclasses import dataclass
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv_jepsen import simulated_history
 from raftkv_jepsen.generator import Appends, CompareAndSets, Generator, Limit, Mix, Reads, Transactions, Writes
 from raftkv_jepsen.history import Operation

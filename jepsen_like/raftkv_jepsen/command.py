@@ -14,7 +14,7 @@ from typing import Any, Literal
 
 import click
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv_cli.formats.terminal import echo
 from raftkv_cli.main import exit_on_signals_as_process_1
 from raftkv_cli.options.parameter_types import Seconds, SizeType

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 from weakref import WeakSet
 
-from raftkv.clock import Clock, SystemClock
+from raftkv._runtime.clock import Clock, SystemClock
 from raftkv_jepsen import history_files, unread_calls
 from raftkv_jepsen.history import Event, EventType, History, LoadedHistory, encode, freeze, pair
 from raftkv_jepsen.recorded_values import to_json

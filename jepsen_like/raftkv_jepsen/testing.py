@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv_jepsen.checkers import CheckRequest
 from raftkv_jepsen.checking import find_model, judge
 from raftkv_jepsen.errors import HistoryError, JepsenError, ModelError

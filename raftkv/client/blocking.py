@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Protocol, Self, cast, overlo
 
 from google.protobuf.message import DecodeError, Message
 
+from raftkv._runtime.clock import SystemClock
 from raftkv.client import forked, threads
 from raftkv.client.blocking_methods import BlockingTwin, blocking, blocking_iterator, documented, wrapping
 from raftkv.client.client import MAX_MESSAGE_BYTES, Client
@@ -36,7 +37,6 @@ from raftkv.client.transport.method import UPDATE, Method, Repeat
 from raftkv.client.transport.options import Transport
 from raftkv.client.transport.reconnecting_stream import NEEDS_LEADER
 from raftkv.client.transport.retry import FailedAttempts
-from raftkv.clock import SystemClock
 from raftkv.errors import Code, ConnectionBrokenError, LostError, RaftKVError, RequestError
 from raftkv.recipes.arguments import DEFAULT_TTL_S, check_function, seconds
 

@@ -13,12 +13,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from typing import Any, NamedTuple
 
+from raftkv._runtime.log_line import log_line
+from raftkv._runtime.setting_text import clean_text
 from raftkv.client.key_methods import KeyMethods
 from raftkv.client.transport.credentials import TLSConfig
 from raftkv.client.transport.endpoint import DEFAULT_PORT, parse_endpoint, split_endpoints
 from raftkv.errors import ConfigError, DeadlineExceededError, PermissionDeniedError, RaftKVError
-from raftkv.log_line import log_line
-from raftkv.setting_text import clean_text
 
 DEFAULT_ENDPOINTS = "127.0.0.1:2379"
 AMBIGUOUS_DEFAULT = (

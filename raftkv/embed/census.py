@@ -3,11 +3,11 @@
 import asyncio
 from collections.abc import Sequence
 
+from raftkv._cluster.membership import loss_warning
+from raftkv._runtime.clock import SystemClock
 from raftkv.client import Client
 from raftkv.client.transport.method import MEMBER_LIST
-from raftkv.clock import SystemClock
 from raftkv.errors import RaftKVError
-from raftkv.membership import loss_warning
 from raftkv.pb.rpc import MemberListRequest
 
 CALL_S = 3.0

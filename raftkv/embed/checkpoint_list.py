@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
 
-from raftkv.atomic_file import replace_file
+from raftkv._runtime.atomic_file import replace_file
 from raftkv.embed.member import Member, free_ports
 from raftkv.embed.process import RAFTKV, command_line
 from raftkv.errors import ConfigError, JobNotFoundError

@@ -19,13 +19,14 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
+from raftkv._runtime.clock import SystemClock
+from raftkv._runtime.log_line import log_line
 from raftkv.client import Client, Round
 from raftkv.client.environment import Access, access_from
 from raftkv.client.jobs.participant import node_lease
 from raftkv.client.jobs.waiting import FIRST_S, endpoint_problems
 from raftkv.client.lease import HeldLease
 from raftkv.client.transport.endpoint import parse_endpoints
-from raftkv.clock import SystemClock
 from raftkv.embed.census import Census
 from raftkv.embed.keeper import POLL_S, WAKE, Folder, is_locked, keep_fresh, lock, start_keeper
 from raftkv.embed.key_folder import key_folder
@@ -35,7 +36,6 @@ from raftkv.embed.secret import SECRET, probe
 from raftkv.embed.settings import OPTIONS, EmbedSettings, embed_settings
 from raftkv.embed.user_secret import make_private, other_secret
 from raftkv.errors import ConfigError, DeadlineExceededError, JobInUseError, RaftKVError
-from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 
 TTL_S = 15

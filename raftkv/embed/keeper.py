@@ -6,7 +6,7 @@
     no quorum, and no node on this host                  exits after LINGER_S, and keeps the data
     the same, and it has never seen a run                exits after UNUSED_S
     another run has taken over the list                  fails the job
-    its member has no quorum, or does not respond        what raftkv.membership decides
+    its member has no quorum, or does not respond        what raftkv._cluster.membership decides
 
 Schedulers signal all processes of a job at once, and the workers then need the cluster to agree on their last step. So keeper and
 member run with these signals blocked, and the member is ended with SIGKILL, which costs Raft nothing.
@@ -27,17 +27,17 @@ from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 
+from raftkv._cluster.membership import ATTEMPTS, Action, Quorum, WithData, decide
+from raftkv._runtime.clock import SystemClock
+from raftkv._runtime.file_times import REFRESH_S
 from raftkv.client import Client
 from raftkv.client.transport.endpoint import parse_endpoint, parse_endpoints
-from raftkv.clock import SystemClock
 from raftkv.embed.checkpoint_list import CheckpointList
 from raftkv.embed.member import Member, listening_everywhere
 from raftkv.embed.run import Runs, RunState
 from raftkv.embed.secret import OPEN
 from raftkv.embed.settings import EmbedSettings
 from raftkv.errors import ConfigError, RaftKVError
-from raftkv.file_times import REFRESH_S
-from raftkv.membership import ATTEMPTS, Action, Quorum, WithData, decide
 from raftkv.pb import rendezvous as pb
 
 POLL_S = 0.25

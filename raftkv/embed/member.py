@@ -16,9 +16,9 @@ from types import TracebackType
 from typing import IO, Any, ClassVar, Self
 
 from raftkv import require
+from raftkv._runtime.clock import SystemClock
 from raftkv.client import BlockingClient, Client, TLSConfig
 from raftkv.client.transport.endpoint import MAX_PORT, ServerAddress, parse_endpoint, parse_endpoints
-from raftkv.clock import SystemClock
 from raftkv.embed.process import SERVE, IsolatedProcess, Process, as_flags, command_line, member_flags
 from raftkv.embed.reconciler import Reconciler, write_endpoints
 from raftkv.embed.secret import OPEN, certificates_from, check_secret

@@ -1,4 +1,4 @@
-"""Compares the members of a cluster with the arguments of one `Member`, and changes them where raftkv.membership finds that safe."""
+"""Compares the members of a cluster with the arguments of one `Member`, and changes them where raftkv._cluster.membership finds that safe."""
 
 import logging
 import threading
@@ -6,11 +6,11 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from raftkv.atomic_file import replace_file
+from raftkv._cluster.membership import Action, Decision, WithData, decide
+from raftkv._runtime.atomic_file import replace_file
+from raftkv._runtime.clock import SystemClock
 from raftkv.client import BlockingClient, TLSConfig
-from raftkv.clock import SystemClock
 from raftkv.errors import NotAllowedError, RaftKVError
-from raftkv.membership import Action, Decision, WithData, decide
 from raftkv.pb import rpc
 
 CALL_S = 1.0

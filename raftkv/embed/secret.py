@@ -43,7 +43,7 @@ def certificates_from(secret: str, cluster: str | None, hosts: Sequence[str], fo
     """
     from cryptography.hazmat.primitives.asymmetric import ec  # noqa: PLC0415 (slow to load, and not in raftkv-client)
 
-    from raftkv.tls.authority import Authority  # noqa: PLC0415 (likewise)
+    from raftkv._cluster.tls.authority import Authority  # noqa: PLC0415 (likewise)
 
     salt, hosts = ("raftkv", [*hosts, ANY_HOST]) if cluster is None else (f"raftkv {cluster}", hosts)
     derived = hashlib.scrypt(secret.strip().encode(), salt=salt.encode(), n=1 << 14, r=8, p=1, dklen=48)

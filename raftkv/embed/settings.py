@@ -10,6 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from raftkv import require
+from raftkv._runtime.file_times import refresh, refresh_tree
+from raftkv._runtime.setting_text import clean_text, has_stray_joiner, misplaced_data
 from raftkv.client import TLSConfig
 from raftkv.client.environment import Access, embed_folder_name
 from raftkv.client.jobs.options import EMBED_OPTIONS, Options
@@ -18,8 +20,6 @@ from raftkv.embed.member import check_certificate, check_members
 from raftkv.embed.secret import OPEN, SECRET, certificates_from, check_secret
 from raftkv.embed.user_secret import user_secret
 from raftkv.errors import ConfigError
-from raftkv.file_times import refresh, refresh_tree
-from raftkv.setting_text import clean_text, has_stray_joiner, misplaced_data
 
 OPTIONS = tuple(EMBED_OPTIONS)
 MAX_MEMBERS = 7

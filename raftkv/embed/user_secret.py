@@ -8,7 +8,7 @@ import shlex
 from contextlib import suppress
 from pathlib import Path
 
-from raftkv.atomic_file import replace_file
+from raftkv._runtime.atomic_file import replace_file
 from raftkv.client.environment import secret_files
 from raftkv.embed.secret import SECRET, check_secret
 from raftkv.errors import ConfigError

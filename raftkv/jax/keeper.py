@@ -14,11 +14,11 @@ from collections.abc import Awaitable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from raftkv._runtime.log_line import log_line
 from raftkv.client import Client
 from raftkv.client.jobs.calls import change
 from raftkv.client.jobs.participant import DISCONNECT_GRACE_S, node_lease
 from raftkv.errors import RaftKVError
-from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 
 POLL_S = 0.2

@@ -22,6 +22,7 @@ from typing import Any
 
 import jax
 
+from raftkv._runtime.log_line import log_line
 from raftkv.client import BlockingParticipant, Client, Participant, Round
 from raftkv.client.environment import Access, wait_until_reached
 from raftkv.client.jobs.agent import NodeAgent, explained_wait
@@ -33,7 +34,6 @@ from raftkv.jax import exit_status
 from raftkv.jax.keeper import KeptLease
 from raftkv.jax.notices import OwnNotices
 from raftkv.jax.settings import ProcessSettings, from_environment
-from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 
 TIMEOUT_S = 300.0

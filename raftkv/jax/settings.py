@@ -7,6 +7,9 @@ import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from raftkv._cluster.config import WILDCARDS
+from raftkv._cluster.tls.names import is_host
+from raftkv._runtime.setting_text import clean_text, without_zero_width
 from raftkv.client import TLSConfig
 from raftkv.client.environment import access_from
 from raftkv.client.jobs.address import address_towards, is_local_only
@@ -14,11 +17,8 @@ from raftkv.client.jobs.options import OPTIONS, Options
 from raftkv.client.jobs.rendezvous import unique_node_name
 from raftkv.client.jobs.settings import job_settings, requeue_exit_code
 from raftkv.client.transport.endpoint import ServerAddress, parse_endpoints
-from raftkv.config import WILDCARDS
 from raftkv.errors import ConfigError
 from raftkv.pb.rendezvous import JobSettings
-from raftkv.setting_text import clean_text, without_zero_width
-from raftkv.tls.names import is_host
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.preflight.check import DEFAULT_TIMEOUT_S, CheckResult
 
 MIB, GIB = 1 << 20, 1 << 30

@@ -20,13 +20,13 @@ from dataclasses import replace
 from pathlib import Path
 from urllib.parse import parse_qsl
 
+from raftkv._runtime.setting_text import duration_s, size_bytes
 from raftkv.errors import ConfigError
 from raftkv.preflight.check import Check
 from raftkv.preflight.command import CommandCheck
 from raftkv.preflight.disk import DiskCheck
 from raftkv.preflight.gpu import GpuCheck
 from raftkv.preflight.network import Address, NetworkCheck
-from raftkv.setting_text import duration_s, size_bytes
 
 Options = dict[str, float]
 

@@ -16,9 +16,9 @@ from collections.abc import Callable, Iterator, Mapping
 from opcode import opmap
 from typing import Any
 
-from raftkv.observer.import_events import ImportEvents, attributes
 from raftkv.preloaded.imports import SCANNED_PREFIXES
 from raftkv.preloaded.record import NAMESPACE, Module, Record, origin
+from raftkv.training.observer.import_events import ImportEvents, attributes
 
 READ_IN_C = ("OMP_", "GOMP_", "KMP_", "MKL_", "OPENBLAS_", "GOTO_", "BLIS_", "TF_CPP_", "TORCH_", "ONEDNN_", "MKLDNN_", "DNNL_")
 """The prefixes of the variables that libraries read when they are loaded, and not through `os.environ`."""

@@ -24,7 +24,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from raftkv.observer.import_events import CHOSEN_SEEDS
+from raftkv.training.observer.import_events import CHOSEN_SEEDS
 
 SCANNED_PREFIXES = {"tqdm.utils": "TQDM_", "fsspec.config": "FSSPEC_"}
 """These modules read all variables, and use only those with the prefix. torch imports tqdm, and Kubeflow gives each agent a RANK."""

@@ -16,10 +16,10 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from raftkv.clock import unix_time
-from raftkv.log_line import log_line
-from raftkv.observer.import_events import attributes, digest
+from raftkv._runtime.clock import unix_time
+from raftkv._runtime.log_line import log_line
 from raftkv.preloaded.imports import Imports
+from raftkv.training.observer.import_events import attributes, digest
 
 NAMESPACE = "a directory without __init__.py"
 """The origin of every namespace package. Its directories do not matter, because each module in them has its own origin."""

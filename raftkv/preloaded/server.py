@@ -23,13 +23,13 @@ from select import select
 from types import ModuleType
 from typing import NamedTuple, NoReturn
 
-from raftkv.file_times import REFRESH_S, refresh_tree
-from raftkv.log_line import log_line
-from raftkv.observer import sitecustomize as observer
+from raftkv._runtime.file_times import REFRESH_S, refresh_tree
+from raftkv._runtime.log_line import log_line
 from raftkv.preloaded import ADDRESS, passed_signals
 from raftkv.preloaded.comparison import ForkCheck
 from raftkv.preloaded.imports import Imports
 from raftkv.preloaded.record import Record, RecordedImports
+from raftkv.training.observer import sitecustomize as observer
 
 REQUEST_TIMEOUT_S = 10.0
 MAX_FOLDER_BYTES = 84

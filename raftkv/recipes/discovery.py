@@ -11,7 +11,7 @@ from operator import attrgetter
 from types import TracebackType
 from typing import Self
 
-from raftkv.clock import suspended_s
+from raftkv._runtime.clock import suspended_s
 from raftkv.errors import ClientClosedError, InheritedError, LostError, RaftKVError, RequestTooLargeError
 from raftkv.recipes import arguments
 from raftkv.recipes.held import describe

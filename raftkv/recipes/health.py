@@ -17,7 +17,7 @@ from inspect import isawaitable, iscoroutinefunction
 from math import inf
 from weakref import ref
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.recipes import arguments
 from raftkv.recipes.caller import running_task
 from raftkv.recipes.held import Held

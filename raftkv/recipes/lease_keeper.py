@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Protocol
 
-from raftkv.clock import suspended_s
+from raftkv._runtime.clock import suspended_s
 from raftkv.errors import RaftKVError
 from raftkv.pb import rpc
 from raftkv.recipes.lease_term import LeaseState, LeaseTerm

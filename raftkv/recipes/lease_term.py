@@ -15,7 +15,7 @@ times back by its length.
 from collections.abc import Callable
 from enum import Enum
 
-from raftkv.clock import suspended_s
+from raftkv._runtime.clock import suspended_s
 
 MIN_RESPONSE_S = 0.5
 

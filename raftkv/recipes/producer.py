@@ -15,7 +15,7 @@ from contextvars import Context, copy_context
 from dataclasses import dataclass, field
 from functools import partial
 
-from raftkv.clock import unix_time
+from raftkv._runtime.clock import unix_time
 from raftkv.errors import CompareFailedError, ConnectError, DeadlineExceededError, DuplicateItemError, RequestError
 from raftkv.pb import rpc
 from raftkv.recipes.cancellation import warn_if_cancelled

@@ -8,7 +8,7 @@ from math import ceil
 from traceback import format_exception_only
 from typing import NamedTuple
 
-from raftkv.clock import unix_time
+from raftkv._runtime.clock import unix_time
 from raftkv.errors import CompareFailedError, LeaseNotFoundError, LostError, QuotaExceededError, RaftKVError, RequestError
 from raftkv.pb import kv, rpc
 from raftkv.recipes.delivery import Delivery

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from weakref import WeakValueDictionary
 
-from raftkv.clock import suspended_s
+from raftkv._runtime.clock import suspended_s
 
 POLL_S = 0.25
 

@@ -21,9 +21,10 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
-from urllib.parse import quote, quote_from_bytes, unquote_to_bytes
+from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 from raftkv.client import Client, Watch
+from raftkv.client.jobs.store_keys import store_prefix
 from raftkv.errors import Code, CompactedError, LeaseExistsError, LeaseLostError, RaftKVError, RequestError, WriteTooCostlyError
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import RangeResponse, TxnRequest, TxnResponse
@@ -33,7 +34,6 @@ from raftkv.tcpstore.gloo_addresses import GlooAddresses
 from raftkv.tcpstore.key_watches import KeyWatches
 from raftkv.tcpstore.nccl_keys import PolledKeys, TraceKeys
 
-ROOT = "/raftkv/store"
 TTL_S = 120
 _PLAIN = bytes(range(0x21, 0x7F)).replace(b"%", b"")
 _FOREIGN = b"%%"
@@ -63,7 +63,7 @@ class Namespace:
     @property
     def prefix(self) -> bytes:
         """The common prefix of the keys."""
-        return f"{ROOT}/{quote(self.job, safe='')}/{quote(self.round, safe='')}/".encode()
+        return store_prefix(self.job, self.round).encode()
 
     @property
     def lease_id(self) -> int:

@@ -20,10 +20,10 @@ from typing import ClassVar, Self
 
 from google.protobuf.message import Message
 
+from raftkv._runtime.clock import SystemClock
 from raftkv.client import BlockingClient, TLSConfig
 from raftkv.client.environment import Access
 from raftkv.client.transport.method import MEMBER_LIST, RANGE, STATUS, Method
-from raftkv.clock import SystemClock
 from raftkv.embed.process import Process, command_line, member_flags
 from raftkv.errors import ArgumentError, NotAllowedError, NotReadyError, RaftKVError
 from raftkv.pb import rpc

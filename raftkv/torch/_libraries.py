@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 import torch
 
+from raftkv._runtime.log_line import log_line
 from raftkv.errors import ConfigError
-from raftkv.log_line import log_line
 
 _WARNED: set[str] = set()
 """The names of libraries."""

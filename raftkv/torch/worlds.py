@@ -22,7 +22,7 @@ from typing import NoReturn
 
 import torch.distributed as dist
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters import accelerate_loops
 from raftkv.torch._launch.agent_link import END, STOPPED, Link, Message, connect_to_agent

@@ -13,7 +13,7 @@ from contextlib import suppress
 from itertools import chain, count
 from pathlib import Path
 
-from raftkv.log_line import log_line
+from raftkv._runtime.log_line import log_line
 from raftkv.training import manifest
 from raftkv.training.late_files import TRAINER_STATE
 

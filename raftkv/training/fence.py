@@ -18,7 +18,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
-from raftkv.clock import unix_time
+from raftkv._runtime.clock import unix_time
 from raftkv.errors import RoundOverError
 from raftkv.training import manifest, storage
 from raftkv.training.resume import last_serial, manifests_in

@@ -10,9 +10,9 @@ import re
 import time
 from collections.abc import Callable, Iterable, Iterator
 
-from raftkv.clock import Clock, SystemClock
+from raftkv._runtime.clock import Clock, SystemClock
+from raftkv._runtime.setting_text import duration_s
 from raftkv.errors import ConfigError
-from raftkv.setting_text import duration_s
 from raftkv.training import storage
 
 STORAGE_TIMEOUT = "RAFTKV_STORAGE_TIMEOUT"

@@ -10,7 +10,7 @@ import uuid
 from contextlib import suppress
 from pathlib import Path
 
-from raftkv.log_line import log_line
+from raftkv._runtime.log_line import log_line
 
 FOLDER_LIST = "RAFTKV_FOLDER_LIST"
 """From the agent: the path of that file."""

@@ -22,8 +22,8 @@ from urllib.request import urlopen
 
 import pytest
 
+from raftkv._runtime.clock import SystemClock
 from raftkv.client import Token
-from raftkv.clock import SystemClock
 from raftkv.testing import Cluster
 from raftkv.testing.ports import Ports
 from raftkv_chaos.live.committed_log import CommittedLog

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftkv.bbolt import Bucket, Database, Row, database_pages
 from raftkv.errors import SnapshotFileError
+from raftkv.server.replica.backup.bbolt import Bucket, Database, Row, database_pages
 
 Content = dict[bytes, list[Row]]
 
@@ -17,7 +17,7 @@ Content = dict[bytes, list[Row]]
 @pytest.fixture(autouse=True)
 def small_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Few rows make a tree of several levels."""
-    monkeypatch.setattr("raftkv.bbolt.writer.NODE_BYTES", 4000)
+    monkeypatch.setattr("raftkv.server.replica.backup.bbolt.writer.NODE_BYTES", 4000)
 
 
 def write(file: Path, content: Content) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.clock import ManualClock, unix_time
+from raftkv._runtime.clock import ManualClock, unix_time
 from raftkv_chaos.faults import ClockFault, Crash, MemberChange
 from raftkv_chaos.live import power
 from raftkv_chaos.live.plan import NEMESES, draw

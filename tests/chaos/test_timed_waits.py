@@ -4,7 +4,7 @@ import os
 import subprocess
 import sys
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv_chaos.live.preload import Control, build
 
 WAIT = "import threading, time; began = time.monotonic(); threading.Event().wait(0.1); assert time.monotonic() - began > 0.09"

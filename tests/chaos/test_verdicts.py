@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.pb import kv
 from raftkv_chaos.live import charts
 from raftkv_chaos.live.change_recorder import Changes

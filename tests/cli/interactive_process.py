@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from types import TracebackType
 from typing import Self
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv_chaos.rigs.etcd import ETCDCTL
 from tests.harness.preloaded import ForkedCommand
 

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from raftkv import dns
+from raftkv._net import dns
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.etcd import EtcdCluster
 from raftkv_cli.commands.snapshot import CONFIRM_TIMEOUT_S

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import ServerConfig
+from raftkv._cluster.config import ServerConfig
 from raftkv.errors import ConfigError
 from raftkv_cli.commands.serve import serve
 from raftkv_cli.options.etcd_flags import IGNORED

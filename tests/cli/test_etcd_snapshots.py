@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.bbolt import Database
 from raftkv.pb import rpc
+from raftkv.server.replica.backup.bbolt import Database
 from raftkv.server.replica.backup.restore import snapshot_file_status
 from raftkv_chaos.rigs.etcd import ETCD, ETCDCTL, EtcdCluster
 from raftkv_chaos.rigs.server_cluster import ServerCluster, ServerNode

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from raftkv import health_rules
+from raftkv._cluster import health_rules
 from raftkv.client import Client
 from raftkv.client.request import Put
 from raftkv.pb import kv

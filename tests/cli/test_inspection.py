@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.health_rules import check_disk, check_versions
+from raftkv._cluster.health_rules import check_disk, check_versions
 from raftkv.pb import rpc
 from raftkv_cli.commands.doctor import diagnose, wrapped
 from raftkv_cli.commands.member_watch import differences

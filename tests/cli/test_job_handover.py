@@ -2,7 +2,7 @@
 
 import json
 
-from raftkv.clock import unix_time
+from raftkv._runtime.clock import unix_time
 from tests.cli.test_jobs import cluster, pair, raftkv  # noqa: F401 (fixtures)
 
 # ruff: noqa: F811 (fixtures)

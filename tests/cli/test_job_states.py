@@ -7,8 +7,8 @@ from urllib.request import urlopen
 import click
 import pytest
 
+from raftkv._runtime.clock import unix_time
 from raftkv.client import BlockingClient
-from raftkv.clock import unix_time
 from raftkv.pb import rendezvous as pb
 from raftkv_cli.commands.job import job
 from raftkv_cli.commands.job_config import config

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv._cluster.config import ServerConfig
 from raftkv.client.environment import Access
-from raftkv.config import ServerConfig
 from raftkv.embed import Member
 from raftkv.embed.member import free_ports
 from raftkv.embed.settings import embed_settings

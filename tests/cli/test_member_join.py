@@ -6,7 +6,7 @@ import click
 import pytest
 from structlog.testing import capture_logs
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv.pb import rpc
 from raftkv.server.replica.snapshots import SnapshotProgress
 from raftkv_cli.commands.member_join import JoinProgress, join_progress

@@ -7,8 +7,8 @@ from threading import Event
 
 import pytest
 
+from raftkv._cluster.health_rules import check_growth
 from raftkv.client import BlockingClient
-from raftkv.health_rules import check_growth
 from raftkv.server.metrics.growth import STEP_S, SizeSample, lasting_growth
 from tests.cli.commands import follow_advice
 from tests.harness.preloaded import run_raftkv

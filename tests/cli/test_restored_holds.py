@@ -2,8 +2,8 @@
 
 import pytest
 
+from raftkv._runtime.clock import SystemClock
 from raftkv.client import BlockingClient, CreateRevision, Put
-from raftkv.clock import SystemClock
 from raftkv.errors import LeaseNotFoundError, RoundOverError, WatchCompactedError
 from raftkv.pb import rpc
 from raftkv.pb.rendezvous import JobSettings

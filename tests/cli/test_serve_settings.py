@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.config import ServerConfig
+from raftkv._cluster.config import ServerConfig
 from raftkv.errors import ConfigError
 from raftkv.pb import rpc
 from raftkv_cli.commands.serve import ignored_variables, serve

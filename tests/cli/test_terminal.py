@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 import pytest
 from rich.console import Console
 
-from raftkv import health_rules
+from raftkv._cluster import health_rules
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
 from raftkv.pb import rpc

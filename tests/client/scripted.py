@@ -15,8 +15,8 @@ from h2.events import DataReceived, PingReceived, RequestReceived, StreamEnded, 
 from h2.exceptions import ProtocolError
 from h2.settings import SettingCodes, Settings
 
+from raftkv._net.wire import MessageReader, frame_message
 from raftkv.errors import Code
-from raftkv.wire import MessageReader, frame_message
 
 HEADERS = [(b":status", b"200"), (b"content-type", b"application/grpc")]
 GOAWAY_FRAME = b"\x00\x00\x08\x07\x00\x00\x00\x00\x00"

@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from raftkv import dns
+from raftkv._net import dns
 from raftkv.client import BlockingClient, Client, blocking
 from raftkv.client.transport import dispatcher, endpoint_policy, http2, nearest
 from raftkv.client.transport.endpoint import parse_endpoints

@@ -17,7 +17,7 @@ FOR_FEW = {
     "raftkv.preflight": "for training jobs",
     "raftkv.client.jobs.rendezvous": "for training jobs",
     "raftkv.pb.rendezvous": "for training jobs",
-    "raftkv.config": "for nodes",
+    "raftkv._cluster.config": "for nodes",
     "structlog": "for nodes",
     "opentelemetry": "for programs that trace",
     "pathlib": "what the standard library loads only when asked",

@@ -64,7 +64,7 @@ def test_a_leader_and_a_lease_are_lost_when_the_machine_wakes_after_their_ttl(en
 @needs_time_namespaces
 def test_the_clock_of_a_member_counts_the_suspension():
     run_suspended("""
-        from raftkv.clock import BootClock, SystemClock
+        from raftkv._runtime.clock import BootClock, SystemClock
 
         boot, system = BootClock(), SystemClock()
         assert boot.suspended_s() == 0

@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 from google.protobuf.message import Message
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.errors import Code
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.calls import Caller, CallFailedError, Failure

@@ -8,7 +8,7 @@ from textwrap import dedent
 import click
 import pytest
 
-from raftkv.health_rules import check_versions
+from raftkv._cluster.health_rules import check_versions
 from raftkv.testing.ports import Ports
 from raftkv_cli.commands.doctor import wrapped
 from tests.conftest import StartCluster

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import yaml
 
-from raftkv.config import ServerConfig
+from raftkv._cluster.config import ServerConfig
 from raftkv.embed.process import Process
 from raftkv.testing.ports import Ports
 from raftkv_cli.commands.serve import ignored_variables, serve

@@ -13,7 +13,7 @@ import pytest
 import yaml
 
 from raftkv import __version__
-from raftkv.config import ServerConfig
+from raftkv._cluster.config import ServerConfig
 from raftkv_cli.root import raftkv
 
 DEPLOY = Path(__file__).parents[2] / "deploy"

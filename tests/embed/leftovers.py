@@ -6,7 +6,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 
 CLOCK = SystemClock()
 

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv._cluster.membership import SILENT_S
 from raftkv.client import BlockingClient, TLSConfig
 from raftkv.client.environment import Access
 from raftkv.embed import Member, checkpoint_list
@@ -22,7 +23,6 @@ from raftkv.embed.process import RAFTKV
 from raftkv.embed.secret import SECRET
 from raftkv.embed.settings import embed_settings
 from raftkv.errors import ConfigError
-from raftkv.membership import SILENT_S
 from raftkv.pb.rendezvous import JobSettings
 from raftkv.testing import Cluster
 from raftkv.testing.ports import Ports

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.testing.ports import Ports
 
 RCLONE = Path(sys.prefix, "rclone/bin/rclone")

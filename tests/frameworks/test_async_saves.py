@@ -12,8 +12,8 @@ import torch.distributed as dist
 from lightning.pytorch.plugins.io import AsyncCheckpointIO, TorchCheckpointIO
 from torch.distributed.checkpoint import FileSystemWriter
 
+from raftkv._runtime.clock import SystemClock
 from raftkv.client import BlockingClient
-from raftkv.clock import SystemClock
 from raftkv.torch import checkpoint
 from raftkv.training import manifest
 from tests.frameworks import programs, tiny

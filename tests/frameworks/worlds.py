@@ -17,10 +17,10 @@ from multiprocessing.connection import wait
 
 import torch
 
+from raftkv._runtime.clock import SystemClock, unix_time
 from raftkv.client import BlockingClient
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.loop_thread import run_on_loop
-from raftkv.clock import SystemClock, unix_time
 from raftkv.errors import RoundOverError
 from raftkv.pb import rendezvous as pb
 from raftkv.testing.ports import Ports

@@ -2,8 +2,8 @@
 
 from datetime import UTC, datetime, timedelta
 
+from raftkv._cluster.tls.authority import Authority
 from raftkv.testing import Cluster
-from raftkv.tls.authority import Authority
 from tests.harness.namespaces import with_hosts
 from tests.harness.preloaded import PreloadedProcess
 

@@ -20,7 +20,7 @@ OPTIONAL = {
     "raftkv_chaos.rehearse.worker": {"torch"},
     "raftkv.testing.fixtures": {"pytest"},
     "raftkv.testing.stray_calls": {"pytest"},
-    "raftkv.tracing.otlp": {"opentelemetry"},
+    "raftkv._net.tracing.otlp": {"opentelemetry"},
     "raftkv.client.transport.spans": {"opentelemetry"},
 }
 """Modules that need a package which is no dependency."""

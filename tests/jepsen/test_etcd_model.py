@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv_jepsen.checkers import check_etcd, check_reads
 from raftkv_jepsen.history import Operation, freeze
 from raftkv_jepsen.linearizability.budget import Budget

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv_jepsen import simulated_history
 from raftkv_jepsen.errors import ModelError
 from raftkv_jepsen.generator import CompareAndSets, Limit, Mix, Reads, Writes

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from raftkv.memory import available_bytes
+from raftkv._runtime.memory import available_bytes
 from raftkv_jepsen.testing import check_history, load_history
 from tests.jepsen.test_doubts import Stack
 

@@ -14,7 +14,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv_jepsen import explanation, formats, page, simulated_history
 from raftkv_jepsen.command import run
 from raftkv_jepsen.generator import Limit, Mix, Reads, Writes

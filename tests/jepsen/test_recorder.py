@@ -19,7 +19,7 @@ from uuid import UUID
 
 import pytest
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv_jepsen import history_files
 from raftkv_jepsen.command import run
 from raftkv_jepsen.testing import HistoryError, Recorder, check_history, load_history

@@ -10,7 +10,7 @@ from typing import Any, Self
 
 import yaml
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.embed.process import Process
 from raftkv.testing.ports import Ports
 from raftkv_chaos.rigs.server_cluster import ServerCluster

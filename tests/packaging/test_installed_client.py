@@ -55,7 +55,7 @@ def test_a_program_leads_an_election_and_can_import_every_name_of_the_client():
     [
         "import raftkv.server.node",
         "import raftkv.tcpstore",
-        "import raftkv.config",
+        "import raftkv._cluster.config",
         "from raftkv.testing import Cluster",
         "from raftkv.client import Client; Client(transport='grpcio')",
     ],

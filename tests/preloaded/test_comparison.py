@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.observer import sitecustomize as observer
 from raftkv.preloaded import ADDRESS
 from raftkv.preloaded.server import PreloadedServer
 from raftkv.preloaded.trial import SETTLED_S, Trial
+from raftkv.training.observer import sitecustomize as observer
 
 FILES = {
     "site/library.py": "import colorsys, os, space.part\nos.getenv('LIBRARY_HOME')\nos.environ.setdefault('KMP_OWN', '1')\n"

@@ -1,10 +1,10 @@
-"""The decisions of raftkv.membership under pauses, lost disks, stale names, restores, changed lists and overlapping runs."""
+"""The decisions of raftkv._cluster.membership under pauses, lost disks, stale names, restores, changed lists and overlapping runs."""
 
 from collections import Counter
 
 import pytest
 
-from raftkv.membership import loss_warning
+from raftkv._cluster.membership import loss_warning
 from raftkv_chaos.sim.members.run import run_seed
 from tests.campaigns import campaign
 

@@ -7,10 +7,10 @@ import pytest
 from click.testing import CliRunner
 
 from raftkv.pb import rpc
-from raftkv.reply import Reply
 from raftkv.server.raft.follower import Follower
 from raftkv.server.replica.corruption import CorruptionChecker
 from raftkv.server.replica.leader.primary_lessor import PrimaryLessor
+from raftkv.server.reply import Reply
 from raftkv_chaos.sim.checks import reference
 from raftkv_chaos.sim.clients.api import FOCUSES
 from raftkv_chaos.sim.command import sim

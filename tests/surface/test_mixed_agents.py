@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.pb.rendezvous import End
-from raftkv.round_end.compat import end_of
+from raftkv.training.round_end.compat import end_of
 from tests.harness.raftkv import RaftkvCluster
 from tests.surface.releases import ROOT, environment_of, process_of
 from tests.torch.agents import Agent, agents, wait_until

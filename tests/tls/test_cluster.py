@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from raftkv._cluster.tls.names import common_name
 from raftkv.client import BlockingClient, TLSConfig
 from raftkv.errors import ConnectError, PermissionDeniedError
 from raftkv.pb import rpc
 from raftkv.testing.ports import Ports
-from raftkv.tls.names import common_name
 from raftkv_chaos.rigs.calls import Caller, Failure
 from tests.harness.certificates import Authority, trusting
 from tests.harness.preloaded import PreloadedProcess, run_raftkv

@@ -4,7 +4,7 @@ import re
 from dataclasses import fields
 from pathlib import Path
 
-from raftkv.config import ServerConfig
+from raftkv._cluster.config import ServerConfig
 from raftkv.server.http2 import ServerOptions
 from raftkv.server.peer import inbound, tcp
 from raftkv.server.peer.framing import MAX_FRAME_BYTES

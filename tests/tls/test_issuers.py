@@ -5,7 +5,7 @@ import ssl
 
 import pytest
 
-from raftkv.clock import unix_time
+from raftkv._runtime.clock import unix_time
 from raftkv.server.metrics.certificates import Certificates
 from tests.tls.chains import issue, write
 

@@ -12,10 +12,10 @@ import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509 import load_pem_x509_crl
 
+from raftkv._cluster.tls import ServerTLS, TLSListener, TLSSettings
+from raftkv._net.wire import frame_message
 from raftkv.pb.rpc import PutRequest
 from raftkv.server.http2 import ServerOptions
-from raftkv.tls import ServerTLS, TLSListener, TLSSettings
-from raftkv.wire import frame_message
 from tests.harness.certificates import Authority, Pair, trusting
 from tests.server.http2.echo import Echo
 from tests.server.http2.raw import RawClient, request_headers

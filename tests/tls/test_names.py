@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.tls.names import certificate_hosts, common_name, is_host, valid_for
+from raftkv._cluster.tls.names import certificate_hosts, common_name, is_host, valid_for
 
 CERTIFICATE = {
     "subject": ((("countryName", "x"),), (("commonName", "alice"),)),

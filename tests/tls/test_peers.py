@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from raftkv import __version__
+from raftkv._cluster.tls import ClientTLS, ServerTLS, TLSSettings
 from raftkv.errors import PeerError
 from raftkv.server.peer.framing import pack
 from raftkv.server.peer.greeting import LocalNode
 from raftkv.server.peer.tcp import MAX_INBOUND, TcpTransport
 from raftkv.server.raft.messages import Heartbeat
-from raftkv.tls import ClientTLS, ServerTLS, TLSSettings
 from tests.harness.certificates import Authority, Pair
 from tests.server.peer.test_tcp import SNAPSHOT, Inbox, rows
 
@@ -80,7 +80,7 @@ def logged(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     def warning(event: str, **facts: Any) -> None:
         lines.append(f"{event} {facts}")
 
-    for module in ("raftkv.server.peer.link", "raftkv.server.peer.inbound", "raftkv.tls.listener"):
+    for module in ("raftkv.server.peer.link", "raftkv.server.peer.inbound", "raftkv._cluster.tls.listener"):
         monkeypatch.setattr(f"{module}.log.warning", warning, raising=False)
     return lines
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from cryptography import x509
 
-from raftkv.tls.self_signed import DAYS_OF_A_YEAR, ensure_certificate
+from raftkv._cluster.tls.self_signed import DAYS_OF_A_YEAR, ensure_certificate
 
 NOW_S = 1_800_000_000.0
 YEAR_S = DAYS_OF_A_YEAR * 86_400.0

@@ -9,9 +9,9 @@ import pytest
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat, load_pem_private_key
 from structlog.testing import capture_logs
 
-from raftkv.config import ServerConfig
+from raftkv._cluster.config import ServerConfig
+from raftkv._cluster.tls import ClientTLS, ServerTLS, TLSSettings
 from raftkv.errors import ConfigError
-from raftkv.tls import ClientTLS, ServerTLS, TLSSettings
 from tests.harness.certificates import Authority
 
 FILES: dict[str, Any] = {"cert_file": Path("c.pem"), "key_file": Path("k.pem")}

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from raftkv_chaos.rigs.torchrun import Torchrun, TorchrunJob
 from raftkv_chaos.rigs.torchrun import descendants as descendants  # noqa: PLC0414

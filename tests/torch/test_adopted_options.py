@@ -12,11 +12,11 @@ from torch.distributed.elastic.rendezvous.api import rendezvous_handler_registry
 
 from raftkv import _torchrun
 from raftkv.errors import ConfigError
-from raftkv.job_account import line_of, why_failed
 from raftkv.pb import rendezvous as pb
 from raftkv.torch._adopt import handler, handshake, launch
 from raftkv.torch._adopt.launch import Launch
 from raftkv.torch._libraries import TORCH
+from raftkv.training.job_account import line_of, why_failed
 
 
 def command(backend="static", min_nodes=2, **config):

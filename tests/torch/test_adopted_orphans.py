@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv._stops.reaper import WorkerProcesses, Workers
 from raftkv.client.jobs.attempts import process_identity
+from raftkv.client.jobs.stops.reaper import WorkerProcesses, Workers
 from tests.embed.leftovers import until
 from tests.torch.adoption import C10D, STATIC, outcome
 
@@ -73,7 +73,7 @@ def reapers(node):
     found, job = [], node.job().encode()
     for file in Path("/proc").glob("[0-9]*/cmdline"):
         with suppress(OSError):
-            if job in file.read_bytes().partition(b"raftkv._stops.reaper")[2]:
+            if job in file.read_bytes().partition(b"raftkv.client.jobs.stops.reaper")[2]:
                 found.append(int(file.parent.name))
     return found
 

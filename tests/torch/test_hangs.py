@@ -13,15 +13,15 @@ from unittest.mock import AsyncMock
 import pytest
 import torch
 
+from raftkv._runtime.clock import unix_time
 from raftkv.client import BlockingClient
 from raftkv.client.jobs.observers import Observation, Observers, Raised
 from raftkv.client.jobs.options import Options
 from raftkv.client.jobs.tracks import Track
-from raftkv.clock import unix_time
-from raftkv.observer.sitecustomize import RECORDER, STACK
 from raftkv.pb import rendezvous as pb
 from raftkv.torch._launch.failures import WorkerDiagnosis
 from raftkv.torch._launch.readings import CollectiveReader, Stillness
+from raftkv.training.observer.sitecustomize import RECORDER, STACK
 from tests.campaigns import campaign
 from tests.torch.agents import wait_until
 from tests.torch.launches import AT_IMPORT

@@ -11,8 +11,8 @@ import pytest
 
 from raftkv.client.jobs.observers import Observers
 from raftkv.client.jobs.samples import Samples
-from raftkv.observer import activities
-from raftkv.observer.collectives import Collectives
+from raftkv.training.observer import activities
+from raftkv.training.observer.collectives import Collectives
 from tests.campaigns import campaign
 
 BACKWARD = "/lib/torch/autograd/graph.py"

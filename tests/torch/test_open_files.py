@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv._stops.open_files import OpenFiles
-from raftkv._stops.waits import POLL_S, STILL_S, Waits
+from raftkv.client.jobs.stops.open_files import OpenFiles
+from raftkv.client.jobs.stops.waits import POLL_S, STILL_S, Waits
 from tests.embed.leftovers import until
 
 STEPS = """

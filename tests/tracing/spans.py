@@ -7,7 +7,7 @@ from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from raftkv.tracing.otlp import OtlpRecorder
+from raftkv._net.tracing.otlp import OtlpRecorder
 
 
 class Spans:

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.tracing import Sampling, TraceContext, pack, parse_traceparent, traceparent, unpack
+from raftkv._net.tracing import Sampling, TraceContext, pack, parse_traceparent, traceparent, unpack
 
 TRACE, SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 PARENT = TraceContext(int(TRACE, 16), int(SPAN, 16))

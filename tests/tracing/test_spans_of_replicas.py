@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
+from raftkv._net.tracing import Sampling, TraceContext, current, traceparent
 from raftkv.errors import RequestError
 from raftkv.pb import rpc
 from raftkv.server.raft.messages import NO_NODE
@@ -16,7 +17,6 @@ from raftkv.server.replica.timeline import Stage, Timeline
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.rpc.tracing_interceptor import traced
 from raftkv.server.state.command import PUT, body
-from raftkv.tracing import Sampling, TraceContext, current, traceparent
 from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode, simulate, until
 from tests.tracing.spans import Spans
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv.errors import ConfigError
 from raftkv.training import manifest
 from raftkv.training.batches import Batching

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 import pytest
 from playwright.sync_api import Page, expect
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from tests.harness.raftkv import RaftkvCluster
 from tests.ui_browser.conftest import PICTURES, OpenPage
 from tests.ui_browser.gateway import Gateway, b64, for_url

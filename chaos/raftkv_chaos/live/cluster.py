@@ -11,8 +11,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from random import Random
 
+from raftkv._runtime.clock import Clock
 from raftkv.client import Client
-from raftkv.clock import Clock
 from raftkv.embed.process import Process
 from raftkv.errors import RaftKVError
 from raftkv.testing.servers import Node

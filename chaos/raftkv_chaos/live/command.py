@@ -15,7 +15,7 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
-from raftkv.clock import SystemClock, unix_time
+from raftkv._runtime.clock import SystemClock, unix_time
 from raftkv.errors import ConfigError
 from raftkv_chaos.command import Names
 from raftkv_chaos.live import report

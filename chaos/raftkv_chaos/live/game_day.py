@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv.errors import OutcomeUnknownError, PermissionDeniedError, RaftKVError
 from raftkv_chaos.live.change_recorder import SILENCE_S
 from raftkv_chaos.live.errors import LiveError

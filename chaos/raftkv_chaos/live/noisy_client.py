@@ -6,9 +6,9 @@ from contextlib import suppress
 from itertools import count, islice
 from typing import NamedTuple
 
+from raftkv._net.wire import frame_message
 from raftkv.pb import rpc
 from raftkv.server.http2 import frames, hpack
-from raftkv.wire import frame_message
 from raftkv_chaos.live import ballast
 
 PAUSE_S = 1.0

@@ -11,7 +11,7 @@ import subprocess
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 
 SOURCE = Path(__file__).with_name("preload.c")
 COMPILE_TIMEOUT_S = 60.0

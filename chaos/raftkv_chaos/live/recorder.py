@@ -8,7 +8,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv_jepsen.history import LEADER, Event, EventType, HistoryWriter, Process
 
 STORE = "store"

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv_chaos.live.change_recorder import Changes
 from raftkv_chaos.live.committed_log import CommittedLog
 from raftkv_chaos.live.compactions import judge_past_reads

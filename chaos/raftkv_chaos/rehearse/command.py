@@ -17,7 +17,7 @@ from rich.console import Console
 from rich.table import Column, Table
 from rich.text import Text
 
-from raftkv.setting_text import duration_s
+from raftkv._runtime.setting_text import duration_s
 from raftkv_chaos.command import Names
 from raftkv_chaos.rehearse.rehearsal import CHECKS, LEAST_STEPS, Rehearsal, Result, Verdict, exit_status
 from raftkv_chaos.rehearse.run import Options

@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from raftkv.clock import SystemClock, unix_time
+from raftkv._runtime.clock import SystemClock, unix_time
 from raftkv.errors import JobNotFoundError
 from raftkv.pb import rendezvous as pb
 from raftkv_chaos.rehearse.mirror import Mirror, RealPathError

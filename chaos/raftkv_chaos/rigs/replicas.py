@@ -9,12 +9,12 @@ from typing import Any
 from raftkv.errors import RequestError
 from raftkv.pb import rpc
 from raftkv.pb.command import RequestId
-from raftkv.reply import Reply
 from raftkv.server.peer.memory import MemoryNetwork
 from raftkv.server.raft.config import Config
 from raftkv.server.replica.bootstrap import bootstrap_cluster, join_cluster
 from raftkv.server.replica.components import ReplicaSettings, load_components
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.state.command import PUT, body
 from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.identity import Identity

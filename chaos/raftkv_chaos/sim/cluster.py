@@ -14,7 +14,7 @@ from pathlib import Path
 from traceback import format_exception
 from typing import Protocol
 
-from raftkv.config import ServerConfig
+from raftkv._cluster.config import ServerConfig
 from raftkv.errors import ConfigError, RemovedMemberError, RequestError, StorageError
 from raftkv.pb.command import ChangeMember
 from raftkv.pb.rpc import Member

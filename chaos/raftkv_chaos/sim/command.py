@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv_chaos.command import Names
 from raftkv_chaos.schedule import KINDS
 from raftkv_chaos.sim.campaign import ExecutorError, make_executor, run_case, run_cases

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
-from raftkv.config import ServerConfig
+from raftkv._cluster.config import ServerConfig
 from raftkv.errors import ConfigError, StorageError, UnavailableError
 from raftkv.pb.command import ChangeMember
 from raftkv.pb.rpc import Member, MemberListResponse

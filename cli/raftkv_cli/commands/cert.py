@@ -16,7 +16,7 @@ from raftkv_cli.options.parameter_types import DurationType, PathType
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate
 
-    from raftkv.tls.authority import Authority
+    from raftkv._cluster.tls.authority import Authority
 
 DURATION = DurationType(likely_unit="d")
 CA_VALIDITY, VALIDITY = "10y", "1y"
@@ -137,7 +137,7 @@ def revoke(*, names: tuple[str, ...], old_keys: bool, recorded_only: bool, copie
 
 
 def _authority(folder: Path, valid_for: float) -> Authority:
-    from raftkv.tls.authority import Authority
+    from raftkv._cluster.tls.authority import Authority
 
     return Authority(folder, datetime.now(UTC), timedelta(seconds=valid_for))
 

@@ -9,7 +9,7 @@ from datetime import datetime
 
 import click
 
-from raftkv.health_rules import Finding, Severity
+from raftkv._cluster.health_rules import Finding, Severity
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
 from raftkv_cli.formats.terminal import visible

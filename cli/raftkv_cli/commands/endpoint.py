@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.errors import DeadlineExceededError, PermissionDeniedError, RaftKVError, UnavailableError
 from raftkv.pb import rpc
 from raftkv_cli.cli_context import CliContext, with_cli_context

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftkv.clock import unix_time
+from raftkv._cluster.membership import loss_warning
+from raftkv._runtime.clock import unix_time
 from raftkv.errors import JobNotFoundError, RaftKVError, RoundOverError
-from raftkv.job_account import listed, printable, state_name
-from raftkv.membership import loss_warning
 from raftkv.pb import rendezvous as pb
+from raftkv.training.job_account import listed, printable, state_name
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Group
 from raftkv_cli.commands.job_check import check

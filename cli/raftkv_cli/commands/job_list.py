@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from raftkv.clock import unix_time
+from raftkv._runtime.clock import unix_time
 from raftkv.errors import JobInUseError, JobNotFoundError, PermissionDeniedError
-from raftkv.job_account import STATE_NAMES, state_name
 from raftkv.pb import rendezvous as pb
+from raftkv.training.job_account import STATE_NAMES, state_name
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
 from raftkv_cli.formats.job import JobList, MachineList

@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftkv.job_account import listed
 from raftkv.pb import rendezvous as pb
+from raftkv.training.job_account import listed
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
 from raftkv_cli.formats.printable import Field, OutputStyle, Tabular, columns, message_value

@@ -30,7 +30,7 @@ _WAIT_TIMEOUT = click.option("--wait-timeout", type=DURATION, default="10m", sho
 
 def _urls_of(text: str) -> list[str]:
     """Parses --peer-urls. Raises ConfigError for URLs that other members cannot connect to."""
-    from raftkv.config import WILDCARDS, parse_urls
+    from raftkv._cluster.config import WILDCARDS, parse_urls
 
     urls = parse_urls(text, "peer-urls")
     for url in urls:

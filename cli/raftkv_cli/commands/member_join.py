@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import click
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.errors import LearnerNotReadyError
 from raftkv.pb import rpc
 from raftkv_cli.cli_context import CliContext

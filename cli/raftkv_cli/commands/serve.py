@@ -1,6 +1,6 @@
 """`raftkv serve`: runs one node in the foreground.
 
-Every setting of raftkv.config.ServerConfig is a flag, a variable RAFTKV_<NAME> or ETCD_<NAME>, and a key of the --config-file. They
+Every setting of raftkv._cluster.config.ServerConfig is a flag, a variable RAFTKV_<NAME> or ETCD_<NAME>, and a key of the --config-file. They
 take precedence in this order, but ETCD_<NAME> must not contradict the file.
 """
 
@@ -15,11 +15,11 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-import raftkv_cli.server_imports  # before raftkv.config, which imports structlog
+import raftkv_cli.server_imports  # before raftkv._cluster.config, which imports structlog
 from raftkv import __version__
-from raftkv.config import ServerConfig, parse_words
+from raftkv._cluster.config import ServerConfig, parse_words
+from raftkv._runtime.setting_text import clean_text, misplaced_data
 from raftkv.errors import ConfigError, RaftKVError
-from raftkv.setting_text import clean_text, misplaced_data
 from raftkv_cli.commands.version import VERSION_TEXT
 from raftkv_cli.options.config_file import read_config_file
 from raftkv_cli.options.etcd_flags import IGNORED, apply_feature_gates, read_feature_gates, unsupported_flags

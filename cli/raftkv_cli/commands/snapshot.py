@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, BinaryIO, NamedTuple
 
 import click
 
-from raftkv.config import parse_cluster, parse_urls
+from raftkv._cluster.config import parse_cluster, parse_urls
 from raftkv.errors import RaftKVError, SnapshotFileError
 from raftkv.server.storage.data_dir import close_to_others, hide_new_files
 from raftkv_cli.backups import STALE, backup_name, delete_leftovers, keep_other_history, list_backups, move_other_history
@@ -203,9 +203,9 @@ async def _current_revision(client: Client) -> int:
 
 async def _count_servers(endpoint: str) -> int:
     """The client reuses the result of a slow lookup, so that takes no time from the read."""
+    from raftkv._net.dns import look_up
     from raftkv.client.transport.endpoint import parse_endpoint
     from raftkv.client.transport.resolver import servers_of
-    from raftkv.dns import look_up
 
     name = parse_endpoint(endpoint, tls=False)
     try:

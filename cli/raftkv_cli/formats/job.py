@@ -6,10 +6,10 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from raftkv.client.jobs.stacks import format_processes, format_stacks
-from raftkv.job_account import account, cause_of_state, first_cause, line_of, printable, state_name
 from raftkv.pb import rendezvous as pb
-from raftkv.round_end.compat import end_of
-from raftkv.round_end.record import row_of
+from raftkv.training.job_account import account, cause_of_state, first_cause, line_of, printable, state_name
+from raftkv.training.round_end.compat import end_of
+from raftkv.training.round_end.record import row_of
 from raftkv_cli.formats.printable import Field, OutputStyle, Tabular, columns, message_value
 
 Rows = list[list[str]]

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from raftkv.clock import unix_time
+from raftkv._runtime.clock import unix_time
 from raftkv.recipes.contenders import Contender
 from raftkv.recipes.inventory import QueueItem, Summary
 from raftkv_cli.formats.lock import Description, Table, cell, paragraphs, preview, process_of, tables_of, text_of

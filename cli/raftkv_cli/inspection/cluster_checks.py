@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
 
-from raftkv import health_rules
-from raftkv.health_rules import Finding, Severity
+from raftkv._cluster import health_rules
+from raftkv._cluster.health_rules import Finding, Severity
 from raftkv.pb import rpc
 from raftkv_cli.inspection.facts import EXPIRED_CHAIN, ClusterFacts, MemberFacts
 

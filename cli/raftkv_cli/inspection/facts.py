@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from raftkv.health_rules import Issuer
+from raftkv._cluster.health_rules import Issuer
 from raftkv.pb import rpc
 from raftkv_cli.inspection.scrape import Scrape
 

@@ -16,10 +16,10 @@ from dataclasses import replace
 from email.utils import parsedate_to_datetime
 from pathlib import Path
 
+from raftkv._cluster.health_rules import Finding, check_issuer, check_own_certificate
+from raftkv._runtime.clock import unix_time
 from raftkv.client.transport.endpoint import parse_endpoint
-from raftkv.clock import unix_time
 from raftkv.errors import NotAllowedError, RaftKVError
-from raftkv.health_rules import Finding, check_issuer, check_own_certificate
 from raftkv.pb import rpc
 from raftkv_cli.cli_context import CliContext
 from raftkv_cli.http_get import http_get, http_url
@@ -231,7 +231,7 @@ def _with_certificate(cli: CliContext, facts: MemberFacts) -> MemberFacts:
     assert shown is not None  # a TLS server always presents one
     from cryptography import x509
 
-    from raftkv.tls.issuers import certificates_in, first_to_expire, unused
+    from raftkv._cluster.tls.issuers import certificates_in, first_to_expire, unused
 
     presented = certificates_in("".join(map(ssl.DER_cert_to_PEM_cert, chain)).encode())
     trusted = certificates_in(_trusted(cli))
@@ -244,7 +244,7 @@ def inspect_own_certificate(cli: CliContext, now_s: float) -> Iterator[Finding]:
     file = cli.settings.cert
     if not file:
         return
-    from raftkv.tls.issuers import certificates_in, first_to_expire
+    from raftkv._cluster.tls.issuers import certificates_in, first_to_expire
 
     presented = certificates_in(_read(file))
     if not presented:

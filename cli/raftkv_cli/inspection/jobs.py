@@ -4,10 +4,10 @@ from contextlib import suppress
 from math import ceil
 from typing import TYPE_CHECKING
 
+from raftkv._cluster.health_rules import Finding, Severity
 from raftkv.errors import RaftKVError
-from raftkv.health_rules import Finding, Severity
-from raftkv.job_account import account, lacks_nodes
 from raftkv.pb import rendezvous as pb
+from raftkv.training.job_account import account, lacks_nodes
 from raftkv_cli.cli_context import CliContext
 
 if TYPE_CHECKING:

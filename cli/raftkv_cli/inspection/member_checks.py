@@ -6,8 +6,8 @@ The thresholds for disks and networks are those of etcd's guidance and alerts, b
 from collections.abc import Iterator, Sequence
 from math import inf, isfinite
 
-from raftkv import health_rules
-from raftkv.health_rules import Finding, Issuer, Severity
+from raftkv._cluster import health_rules
+from raftkv._cluster.health_rules import Finding, Issuer, Severity
 from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
 from raftkv_cli.inspection.scrape import Scrape
 

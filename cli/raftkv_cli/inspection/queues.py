@@ -9,8 +9,8 @@ import shlex
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from raftkv._cluster.health_rules import Finding, Severity
 from raftkv.errors import RaftKVError
-from raftkv.health_rules import Finding, Severity
 from raftkv.pb.rpc import RangeRequest
 from raftkv.recipes.inventory import Read, Reader, Recipe, item_keys, summarize
 from raftkv.recipes.key_names import QUEUE, queue_part_of

@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 
 import click
 
+from raftkv._runtime.setting_text import clean_text
 from raftkv.errors import ConfigError
-from raftkv.setting_text import clean_text
 
 IGNORED = "raftkv_cli.ignored_flags"
 GATES = "raftkv_cli.feature_gates"

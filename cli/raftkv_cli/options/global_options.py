@@ -84,7 +84,7 @@ class GlobalOption(click.Option):
         value = super().resolve_envvar_value(ctx)
         if value is None or self.setting == "password":  # quotes and blanks may belong to a password
             return value and value.strip("\r\n")
-        from raftkv.setting_text import clean_text
+        from raftkv._runtime.setting_text import clean_text
 
         return clean_text(value) or None
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from raftkv.setting_text import duration_in, duration_s, not_a_duration, not_a_size, size_bytes
+from raftkv._runtime.setting_text import duration_in, duration_s, not_a_duration, not_a_size, size_bytes
 
 MAX_PORT = 65535
 MAX_SECONDS = 290 * 365 * 86400

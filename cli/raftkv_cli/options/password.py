@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import click
 
-from raftkv.setting_text import MAX_PASSWORD_BYTES, clean_text, has_stray_text
+from raftkv._runtime.setting_text import MAX_PASSWORD_BYTES, clean_text, has_stray_text
 from raftkv_cli.files import MAX_TEXT_BYTES, decode_text, read_bytes, too_long
 from raftkv_cli.options.parameter_types import is_unicode
 from raftkv_cli.processes.signals import keyboard_interrupts

@@ -29,7 +29,7 @@ from typing import NamedTuple, NoReturn
 
 import click
 
-from raftkv.clock import BootClock
+from raftkv._runtime.clock import BootClock
 from raftkv_cli.main import KILLED_BY
 from raftkv_cli.processes import process_tree
 from raftkv_cli.processes.program_command import start_program

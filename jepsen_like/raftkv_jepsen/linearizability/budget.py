@@ -3,7 +3,7 @@
 from copy import copy
 from dataclasses import dataclass, field
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv_jepsen.linearizability.memory import MemoryLimit
 
 STEPS_BETWEEN_CLOCK_READS = 32

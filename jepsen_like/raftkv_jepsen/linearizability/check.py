@@ -15,7 +15,7 @@ from concurrent.futures import Executor
 from dataclasses import dataclass, replace
 from functools import cache
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv_jepsen.history import Operation
 from raftkv_jepsen.linearizability import unique_writes
 from raftkv_jepsen.linearizability.budget import Budget

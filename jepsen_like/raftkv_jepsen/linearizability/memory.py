@@ -1,7 +1,7 @@
 """The bound on the memory of a search. States have any size, so it measures the process."""
 
-from raftkv.clock import Clock, SystemClock
-from raftkv.memory import available_bytes
+from raftkv._runtime.clock import Clock, SystemClock
+from raftkv._runtime.memory import available_bytes
 
 INTERVAL_S = 0.01
 """Between two measurements. A search allocates a few megabytes in that time."""

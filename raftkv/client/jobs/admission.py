@@ -12,12 +12,12 @@ import json
 from collections.abc import Mapping
 from hashlib import blake2b
 
+from raftkv._runtime.log_line import log_line
 from raftkv.client import Client, Get, Put, Version
 from raftkv.client.jobs.calls import HISTORY, JobClient
-from raftkv.job_account import printable
-from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.recipes.requests import prefix_end
+from raftkv.training.job_account import printable
 
 POLL_S = 0.25
 SCHEDULER_JOB = "scheduler_job"

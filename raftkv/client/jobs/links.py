@@ -9,13 +9,13 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from contextlib import asynccontextmanager, closing, suppress
 from typing import NamedTuple
 
+from raftkv._runtime.log_line import log_line
 from raftkv.client.jobs.address import address_towards, is_local_only
 from raftkv.client.jobs.participant import Participant, channel_of
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.errors import RaftKVError
-from raftkv.job_account import broken_links, line_of, printable
-from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
+from raftkv.training.job_account import broken_links, line_of, printable
 
 CONNECT_S = 3.0
 ATTEMPTS = 2

@@ -1,4 +1,4 @@
-"""The agent's connections to the observers inside its workers (raftkv.observer). Needs Linux."""
+"""The agent's connections to the observers inside its workers (raftkv.training.observer). Needs Linux."""
 
 import os
 import re
@@ -12,11 +12,11 @@ from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
+from raftkv._runtime.clock import SystemClock
 from raftkv.client.jobs.relay_frames import user_of
 from raftkv.client.jobs.samples import Samples
 from raftkv.client.jobs.tracks import Track
-from raftkv.clock import SystemClock
-from raftkv.observer import sitecustomize as observer
+from raftkv.training.observer import sitecustomize as observer
 
 MAX_PACKET_BYTES = 1 << 17
 CLOCK = SystemClock()
@@ -144,7 +144,7 @@ class Observers:
             return dict(self._seen)
 
     def waits(self, running: Collection[int], timeout_s: float) -> dict[int, str]:
-        """Returns the results of raftkv.observer.waits, of the workers that respond in time. One that is exiting still works."""
+        """Returns the results of raftkv.training.observer.waits, of the workers that respond in time. One that is exiting still works."""
         with self._lock:
             self._receive()
             exiting = {worker: "" for worker in running if worker in self._seen and self._seen[worker].exiting}

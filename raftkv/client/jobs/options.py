@@ -7,8 +7,8 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from raftkv._runtime.setting_text import clean_text, duration_s
 from raftkv.errors import ConfigError
-from raftkv.setting_text import clean_text, duration_s
 
 MAX_EXIT_CODE = 255
 _MAX_MS = 1 << 62

@@ -15,9 +15,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
+from raftkv._runtime.setting_text import duration_s
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import ClientClosedError, JobNotFoundError, RaftKVError, RoundOverError, TooManyCheckpointsError
-from raftkv.setting_text import duration_s
 
 WAIT_S = 1.0
 """A training loop continues after this time without a response from the cluster."""

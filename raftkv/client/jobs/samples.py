@@ -3,7 +3,7 @@
 from collections import defaultdict
 
 from raftkv.pb.rendezvous import WorkerProcess, WorkerReading
-from raftkv.round_end.record import activity_text
+from raftkv.training.round_end.record import activity_text
 
 MAX_SHARES = 16
 
@@ -18,7 +18,7 @@ class Samples:
         self._seconds: dict[tuple[str, bool], float] = defaultdict(float)
 
     def add(self, at: float, place: str, activity: str, waits: str) -> None:
-        """The texts are those of `Collectives.sample` in raftkv.observer."""
+        """The texts are those of `Collectives.sample` in raftkv.training.observer."""
         if doing := activity_text(WorkerReading.Activity.Value(activity)):
             place += f" ({doing})"
         if self._last_at:

@@ -14,10 +14,10 @@ from contextlib import suppress
 from types import FrameType
 from typing import Any
 
+from raftkv._runtime.setting_text import clean_text
 from raftkv.client import forked
 from raftkv.client.exit_handlers import end_by_signal
 from raftkv.errors import ConfigError
-from raftkv.setting_text import clean_text
 
 NOTICE_SIGNALS = "RAFTKV_NOTICE_SIGNALS"
 """The variable with the signals that the user has chosen. An agent passes it to its workers."""

@@ -4,10 +4,10 @@ import re
 import sys
 from collections.abc import Iterable
 
-from raftkv.observer.activities import ON_HOST, activities
-from raftkv.observer.frames import MAX_FRAMES, calls_of, stack_text
-from raftkv.observer.sitecustomize import is_library
 from raftkv.pb.rendezvous import Stack, WorkerProcess
+from raftkv.training.observer.activities import ON_HOST, activities
+from raftkv.training.observer.frames import MAX_FRAMES, calls_of, stack_text
+from raftkv.training.observer.sitecustomize import is_library
 
 MAX_NAMED = 16
 _WAITS_FOR_OTHERS = re.compile(r"torch/(distributed/(?!elastic/|checkpoint/)|autograd/|nn/parallel/)|jax/_src/|multihost_utils")

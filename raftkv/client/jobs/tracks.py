@@ -53,7 +53,7 @@ class Track(NamedTuple):
         return self._replace(missed_polls=self.missed_polls + 1)
 
     def after(self, text: str, now: float) -> Track:
-        """`text`: a reading, as raftkv.observer.collectives sends it."""
+        """`text`: a reading, as raftkv.training.observer.collectives sends it."""
         fields = literal_eval(text)
         stack = fields.pop("stack")
         reading, last = WorkerReading(**fields), self.reading

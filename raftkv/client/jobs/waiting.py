@@ -5,14 +5,14 @@ from collections.abc import Awaitable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from ipaddress import ip_address
 
+from raftkv._runtime.log_line import log_line
 from raftkv.client import Client, Participant, Round
 from raftkv.client.jobs.calls import HISTORY, LOOK
 from raftkv.client.jobs.participant import channel_of
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.errors import RaftKVError, RendezvousTimeoutError
-from raftkv.job_account import lacks_nodes, line_of, why_waiting
-from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
+from raftkv.training.job_account import lacks_nodes, line_of, why_waiting
 
 FIRST_S = 10.0
 REQUEST_S = 3.0

@@ -20,6 +20,7 @@ from collections import deque
 from enum import Enum
 from typing import cast
 
+from raftkv._net.tcp_keepalive import disable_keepalive
 from raftkv.client.transport import framing
 from raftkv.client.transport.channel import CallResult, Metadata, UnaryCall
 from raftkv.client.transport.credentials import reason_of
@@ -38,7 +39,6 @@ from raftkv.client.transport.framing import (
 from raftkv.client.transport.lease_keepalive import DISCONNECT_GRACE_HEADER
 from raftkv.client.transport.ping import ConnectionOptions, Http2Ping, PingAction
 from raftkv.errors import ConnectionBrokenError, RequestError
-from raftkv.tcp_keepalive import disable_keepalive
 
 __all__ = ["Connection", "ConnectionOptions"]
 

@@ -20,6 +20,7 @@ from dataclasses import dataclass, replace
 from os import PathLike
 from typing import Any, NoReturn
 
+from raftkv._runtime.setting_text import MAX_PASSWORD_BYTES, has_stray_text
 from raftkv.client.transport.channel import CallResult, Metadata, StreamCall, error_of
 from raftkv.errors import (
     AuthFailedError,
@@ -33,7 +34,6 @@ from raftkv.errors import (
     UserEmptyError,
 )
 from raftkv.recipes.log import ClientLogger
-from raftkv.setting_text import MAX_PASSWORD_BYTES, has_stray_text
 
 TOKEN_HEADER = b"token"
 MAX_RENEWALS = 5
@@ -297,7 +297,7 @@ class TLSConfig:
 class ReloadingTLS:
     """The SSL context for the current content of a TLSConfig's files. Any thread may use it.
 
-    Invalid files leave the last valid context in use, so a certificate and its key can be replaced in any order. `raftkv.tls` does
+    Invalid files leave the last valid context in use, so a certificate and its key can be replaced in any order. `raftkv._cluster.tls` does
     the same for servers; it is too slow to import for a client.
     """
 

@@ -16,6 +16,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
+from raftkv._net.tcp_keepalive import enable_keepalive
+from raftkv._net.wire import MessageReader, frame_message
 from raftkv.client import forked
 from raftkv.client.transport.channel import CallResult, Metadata, UnaryCall
 from raftkv.client.transport.dispatcher import MAX_REQUEST_BYTES
@@ -49,8 +51,6 @@ from raftkv.client.transport.framing import (
 from raftkv.client.transport.http2 import DialOptions
 from raftkv.client.transport.retry import CLIENT_ID_BYTES
 from raftkv.errors import ConnectionBrokenError, RequestError
-from raftkv.tcp_keepalive import enable_keepalive
-from raftkv.wire import MessageReader, frame_message
 
 CREDIT_BYTES: Final = 64 * 1024 * 1024
 """After this number of received bytes, a WINDOW_UPDATE returns them to the connection's flow-control window."""

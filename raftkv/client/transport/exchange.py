@@ -13,9 +13,9 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Protocol
 
+from raftkv._net.wire import MessageReader, frame_message
 from raftkv.client.transport.channel import CallResult, UnaryCall
 from raftkv.errors import Code, ConnectionBrokenError, MessageTooLargeError, RequestError
-from raftkv.wire import MessageReader, frame_message
 
 Headers = list[tuple[bytes, bytes]]
 

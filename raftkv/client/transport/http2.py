@@ -28,7 +28,9 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
-from raftkv import dns
+from raftkv._net import dns
+from raftkv._net.dns import Addresses
+from raftkv._net.tcp_keepalive import enable_keepalive
 from raftkv.client import forked
 from raftkv.client.transport.channel import CallResult, Metadata, StreamCall, UnaryCall
 from raftkv.client.transport.credentials import TLSConfig, reason_of
@@ -36,9 +38,7 @@ from raftkv.client.transport.endpoint import DEFAULT_PORT, ServerAddress, addres
 from raftkv.client.transport.endpoint_policy import FAR_S
 from raftkv.client.transport.options import DialOptions
 from raftkv.client.transport.resolver import servers_of
-from raftkv.dns import Addresses
 from raftkv.errors import ConnectionBrokenError
-from raftkv.tcp_keepalive import enable_keepalive
 
 if TYPE_CHECKING:
     from raftkv.client.transport.connection import Connection

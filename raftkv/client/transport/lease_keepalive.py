@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Callable
 from math import ceil, inf
 
+from raftkv._runtime.clock import suspended_s
 from raftkv.client.transport.method import LEASE_KEEP_ALIVE_PATH
 from raftkv.client.transport.reconnecting_stream import ReconnectingStream, StreamContext
-from raftkv.clock import suspended_s
 from raftkv.errors import ClientClosedError, RaftKVError
 from raftkv.pb import rpc
 from raftkv.recipes.lease_term import response_timeout_s

@@ -6,10 +6,10 @@ The current endpoint takes part in the race, so a busy event loop delays all ali
 import asyncio
 from collections.abc import Sequence
 
+from raftkv._net.dns import Addresses
 from raftkv.client.transport.endpoint import ServerAddress
 from raftkv.client.transport.endpoint_policy import near_limit_s
 from raftkv.client.transport.http2 import addresses_of, connect_socket, start_task
-from raftkv.dns import Addresses
 
 TIMEOUT_S = 1.0
 """For the lookups, for the first connection, and for the others."""

@@ -18,9 +18,9 @@ from dataclasses import replace
 from random import Random
 from typing import Any
 
+from raftkv._net.dns import Addresses, host_of
 from raftkv.client.transport.endpoint import ServerAddress, address_family, with_others
 from raftkv.client.transport.reconnecting_stream import BackgroundTasks
-from raftkv.dns import Addresses, host_of
 
 RESOLVE_WAIT_S = 0.25
 """Calls wait this long for a resolution, then use the known addresses, so one slow name does not delay the other endpoints."""

@@ -6,10 +6,10 @@ from contextlib import contextmanager
 from opentelemetry.trace import SpanKind, Tracer
 from opentelemetry.trace.status import Status, StatusCode
 
+from raftkv._net.tracing import TraceContext, traceparent
+from raftkv._net.tracing.context import TRACEPARENT, call_attributes, status_attributes
 from raftkv.client.transport.channel import Metadata
 from raftkv.errors import Code, RequestError
-from raftkv.tracing import TraceContext, traceparent
-from raftkv.tracing.context import TRACEPARENT, call_attributes, status_attributes
 
 
 class CallSpans:

@@ -2,11 +2,11 @@
 
 from typing import Final
 
+from raftkv._net.wire import read_varint
 from raftkv.pb.command import Command, RequestId
 from raftkv.server.encoding.kv import PlainPut, read_plain_put
 from raftkv.server.encoding.tags import tag_byte
 from raftkv.server.encoding.txn import PlainTxn, read_plain_txn
-from raftkv.wire import read_varint
 
 _PROPOSER: Final = tag_byte(Command, "proposer")
 _PROPOSAL: Final = tag_byte(Command, "proposal")

@@ -2,10 +2,10 @@
 
 from typing import Final
 
+from raftkv._net.wire import varint
 from raftkv.pb.kv import Event, KeyValue
 from raftkv.pb.rpc import WatchResponse
 from raftkv.server.encoding.tags import TRUE, tag
-from raftkv.wire import varint
 
 WATCH_ID: Final = tag(WatchResponse, "watch_id")
 FRAGMENT: Final = tag(WatchResponse, "fragment") + TRUE

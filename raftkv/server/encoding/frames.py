@@ -17,6 +17,7 @@ The bytes are those that protobuf writes. A frame that is anything else, or malf
 from functools import lru_cache
 from typing import Final
 
+from raftkv._net.wire import bytes_field, read_varint, varint
 from raftkv.pb import raft as pb
 from raftkv.server.encoding.tags import TRUE, tag
 from raftkv.server.raft.messages import (
@@ -31,7 +32,6 @@ from raftkv.server.raft.messages import (
     ReadIndex,
     ReadIndexReply,
 )
-from raftkv.wire import bytes_field, read_varint, varint
 
 _SOURCE: Final = tag(pb.Frame, "source")
 _TARGET: Final = tag(pb.Frame, "target")

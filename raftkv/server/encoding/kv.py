@@ -12,10 +12,10 @@ The result is byte for byte what protobuf writes: fields in the order of their n
 
 from typing import Final
 
+from raftkv._net.wire import read_varint, varint
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import Compare, PutRequest, RangeRequest, RangeResponse
 from raftkv.server.encoding.tags import ONE, TRUE, tag, tag_byte
-from raftkv.wire import read_varint, varint
 
 _PUT_KEY: Final = tag_byte(PutRequest, "key")
 _PUT_VALUE: Final = tag_byte(PutRequest, "value")

@@ -2,9 +2,9 @@
 
 from typing import Any, Final
 
+from raftkv._net.wire import varint
 from raftkv.pb.pool import is_repeated
 from raftkv.pb.rpc import PutResponse, ResponseHeader
-from raftkv.wire import varint
 
 TRUE: Final = b"\x01"
 ONE: Final = b"\x01"

@@ -16,11 +16,11 @@ Fields are expected in the order of their numbers, as protobuf writes them. Ever
 
 from typing import Final
 
+from raftkv._net.wire import read_varint, varint
 from raftkv.pb import rpc
 from raftkv.pb.rpc import Compare
 from raftkv.server.encoding.kv import SERIALIZABLE, PlainPut, plain_get_response
 from raftkv.server.encoding.tags import ONE, TRUE, tag, tag_byte
-from raftkv.wire import read_varint, varint
 
 PUT: Final = tag_byte(rpc.RequestOp, "request_put")
 DELETE: Final = tag_byte(rpc.RequestOp, "request_delete_range")

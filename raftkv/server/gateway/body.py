@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from aiohttp.web import BaseRequest, RequestPayloadError
 
-from raftkv.wire import too_large
+from raftkv._net.wire import too_large
 
 BODY_SECONDS: Final = 30.0
 """How long a client may take to send a body."""

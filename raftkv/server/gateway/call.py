@@ -15,6 +15,7 @@ from typing import Any, Final, Protocol
 from aiohttp.web import BaseRequest, StreamResponse
 from google.protobuf.message import Message
 
+from raftkv._net.wire import too_large
 from raftkv.errors import Code, DeadlineExceededError, RequestError, StoppedError
 from raftkv.server.gateway.body import JsonStream, send_continue, whole_body
 from raftkv.server.gateway.headers import check_origin, metadata, timeout_s
@@ -35,7 +36,6 @@ from raftkv.server.http2.http1_bridge import Http1Bridge
 from raftkv.server.http2.options import Hooks
 from raftkv.server.http2.protocol_detector import ProtocolDetector
 from raftkv.server.rpc.method import Call, ConnectedClient, Kind, RpcResponse
-from raftkv.wire import too_large
 
 LARGE_BYTES: Final = 32 * 1024
 """Larger messages are converted in a thread, because they would block the event loop for a millisecond or more."""

@@ -14,9 +14,9 @@ from collections.abc import Collection, Mapping
 from typing import Final
 from urllib.parse import urlsplit
 
+from raftkv._net.tracing.context import TRACEPARENT
 from raftkv.errors import InvalidArgumentError, MalformedRequestError, PermissionDeniedError
 from raftkv.server.http2.metadata import RESERVED, parse_timeout, value_of
-from raftkv.tracing.context import TRACEPARENT
 
 METADATA_PREFIX: Final = "grpc-metadata-"
 OWN_PREFIX: Final = "raftkv-"

@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol
 
 from google.protobuf.message import DecodeError, Message
 
+from raftkv._net.wire import MessageReader
 from raftkv.errors import (
     CallCancelledError,
     Code,
@@ -24,16 +25,15 @@ from raftkv.errors import (
     TooManyRequestsError,
     UnavailableError,
 )
-from raftkv.reply import Reply
 from raftkv.server.http2.frames import ErrorCode
 from raftkv.server.http2.limits import ServerLoad
 from raftkv.server.http2.options import Hooks, ServerOptions
 from raftkv.server.http2.routing import Route
 from raftkv.server.http2.status import StatusBlocks, trailers
 from raftkv.server.http2.stream import Stream
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.method import Call, ConnectedClient, RpcResponse
 from raftkv.server.rpc.stream_handler import close_after
-from raftkv.wire import MessageReader
 
 MAX_UNREAD_RESPONSE_BYTES: Final = 64 * 1024
 """Data that a client may leave unread before the handler of a stream is paused."""

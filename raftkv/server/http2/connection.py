@@ -11,7 +11,7 @@ GOAWAY `closed` is set.
 from collections.abc import Callable
 from typing import Final
 
-from raftkv.clock import TokenBucket
+from raftkv._runtime.clock import TokenBucket
 from raftkv.server.http2 import frames
 from raftkv.server.http2.frames import (
     ACK,

@@ -10,6 +10,9 @@ from typing import Any, Final, cast
 
 import structlog
 
+from raftkv._cluster.tls.names import common_name
+from raftkv._net.tcp_keepalive import disable_keepalive
+from raftkv._net.wire import frame_message, frame_prefix
 from raftkv.errors import MalformedRequestError
 from raftkv.server.http2.calls import ServerCall
 from raftkv.server.http2.connection import CONNECTION_LOST, ServerConnection
@@ -27,9 +30,6 @@ from raftkv.server.http2.unary import ServerStreamCall, UnaryServerCall
 from raftkv.server.rpc.metadata import DISCONNECT_GRACE
 from raftkv.server.rpc.method import ConnectedClient, Kind
 from raftkv.server.threshold import Threshold
-from raftkv.tcp_keepalive import disable_keepalive
-from raftkv.tls.names import common_name
-from raftkv.wire import frame_message, frame_prefix
 
 log = structlog.get_logger(__name__)
 
@@ -259,7 +259,7 @@ class GrpcProtocol(asyncio.Protocol):
             call.start()
 
     def _exempt_bound_leases(self, route: Route) -> None:
-        """Stops TCP keepalive if this stream binds leases to the connection (raftkv.tcp_keepalive)."""
+        """Stops TCP keepalive if this stream binds leases to the connection (raftkv._net.tcp_keepalive)."""
         if DISCONNECT_GRACE in route.metadata and self._transport is not None:
             connection = self._transport.get_extra_info("socket")
             if connection is not None:

@@ -14,13 +14,13 @@ from typing import cast
 
 import structlog
 
+from raftkv._cluster.tls import ServerTLS
+from raftkv._cluster.tls.log_throttle import LogThrottle
+from raftkv._net.tcp_keepalive import enable_keepalive
 from raftkv.server.http2.frames import PREFACE
 from raftkv.server.http2.protocol import GrpcProtocol, peer_address
 from raftkv.server.http2.server_context import ServerContext
 from raftkv.server.rpc.method import ConnectedClient
-from raftkv.tcp_keepalive import enable_keepalive
-from raftkv.tls import ServerTLS
-from raftkv.tls.log_throttle import LogThrottle
 
 log = structlog.get_logger(__name__)
 

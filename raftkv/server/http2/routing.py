@@ -5,12 +5,12 @@ from http import HTTPStatus
 from types import MappingProxyType
 from typing import Final
 
+from raftkv._net.wire import ENCODINGS, IDENTITY
 from raftkv.errors import Code, RequestError, UnimplementedError
 from raftkv.server.http2.metadata import metadata
 from raftkv.server.http2.request_headers import RequestHead
 from raftkv.server.http2.status import StatusBlocks
 from raftkv.server.rpc.method import RpcMethod
-from raftkv.wire import ENCODINGS, IDENTITY
 
 CONTENT_TYPE: Final = "application/grpc"
 

@@ -3,12 +3,12 @@
 import asyncio
 from collections.abc import Iterable
 
+from raftkv._cluster.tls import ServerTLS, TLSListener
 from raftkv.server.http2.options import Hooks, ServerOptions
 from raftkv.server.http2.protocol import CLOSE_DELAY_SECONDS
 from raftkv.server.http2.protocol_detector import ConnectionLimiter, ProtocolDetector
 from raftkv.server.http2.server_context import ProtocolFactory, ServerContext
 from raftkv.server.rpc.method import ConnectedClient, RpcMethod
-from raftkv.tls import ServerTLS, TLSListener
 
 
 class GrpcServer:

@@ -4,13 +4,13 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
+from raftkv._cluster.tls.log_throttle import LogThrottle
 from raftkv.errors import StoppedError, TooManyRequestsError
 from raftkv.server.http2.limits import ServerLoad
 from raftkv.server.http2.options import Hooks, ServerOptions
 from raftkv.server.http2.routing import Router
 from raftkv.server.http2.status import StatusBlocks
 from raftkv.server.rpc.method import RpcMethod
-from raftkv.tls.log_throttle import LogThrottle
 
 ProtocolFactory = Callable[[], asyncio.BaseProtocol]
 

@@ -2,11 +2,11 @@
 
 from typing import Any
 
+from raftkv._net.wire import PREFIX_BYTES
 from raftkv.errors import RequestError, UnimplementedError
 from raftkv.server.http2.calls import CallTransport, ServerCall
 from raftkv.server.http2.routing import Route
 from raftkv.server.http2.stream import Stream
-from raftkv.wire import PREFIX_BYTES
 
 
 class UnaryServerCall(ServerCall):

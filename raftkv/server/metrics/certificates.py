@@ -9,8 +9,8 @@ from pathlib import Path
 import structlog
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from raftkv import health_rules
-from raftkv.health_rules import Finding, Issuer
+from raftkv._cluster import health_rules
+from raftkv._cluster.health_rules import Finding, Issuer
 
 log = structlog.get_logger(__name__)
 
@@ -109,7 +109,7 @@ class _ExpiringFiles:
 
 @lru_cache(maxsize=4)
 def _read_issuer(file: Path, trusted: Path | None, _modified_ns: tuple[int, ...]) -> Issuer | None:
-    from raftkv.tls.issuers import certificates_in, first_to_expire  # noqa: PLC0415 (as below)
+    from raftkv._cluster.tls.issuers import certificates_in, first_to_expire  # noqa: PLC0415 (as below)
 
     return first_to_expire(certificates_in(file.read_bytes()), certificates_in(trusted.read_bytes()) if trusted else [])
 

@@ -19,12 +19,12 @@ from typing import Final
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from raftkv.clock import unix_time
-from raftkv.job_account import STATE_NAMES
+from raftkv._runtime.clock import unix_time
 from raftkv.pb.rendezvous import JobSteps, Phase
 from raftkv.server.state.jobs.job import Job
 from raftkv.server.state.jobs.rules import MAX_JOBS
 from raftkv.server.state.jobs.status import MAX_JOBS_SHOWN, most_active, most_urgent, needs_attention, state_of, state_since_ms
+from raftkv.training.job_account import STATE_NAMES
 
 INTERVAL_S: Final = 1.0
 

@@ -5,7 +5,7 @@ from math import inf
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from raftkv.clock import unix_time
+from raftkv._runtime.clock import unix_time
 from raftkv.pb.rpc import CORRUPT, NOSPACE, AlarmType
 from raftkv.server.metrics.samples import histogram_metric, in_milliseconds
 from raftkv.server.metrics.sources import Sources

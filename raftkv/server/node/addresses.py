@@ -14,7 +14,7 @@ from pathlib import Path
 
 import structlog
 
-from raftkv.config import WILDCARDS, ServerConfig, Url, parse_urls
+from raftkv._cluster.config import WILDCARDS, ServerConfig, Url, parse_urls
 from raftkv.errors import ConfigError
 
 log = structlog.get_logger(__name__)

@@ -10,8 +10,10 @@ import structlog
 from aiohttp.web import BaseRequest
 
 from raftkv import __version__
-from raftkv.clock import unix_time
-from raftkv.config import ServerConfig, Url, parse_words
+from raftkv._cluster.config import ServerConfig, Url, parse_words
+from raftkv._cluster.tls import ServerTLS, TLSSettings
+from raftkv._net.tracing import Recorder, Sampling
+from raftkv._runtime.clock import unix_time
 from raftkv.errors import ConfigError, RequestError
 from raftkv.pb.rpc import NOSPACE, AlarmRequest
 from raftkv.server.gateway.call import new_call
@@ -48,8 +50,6 @@ from raftkv.server.rpc.tracing_interceptor import traced
 from raftkv.server.state.command import ALARM, body
 from raftkv.server.ui import Dashboard
 from raftkv.server.ui.api import QueryAuthorizer
-from raftkv.tls import ServerTLS, TLSSettings
-from raftkv.tracing import Recorder, Sampling
 
 log = structlog.get_logger(__name__)
 

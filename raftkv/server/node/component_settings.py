@@ -3,9 +3,10 @@
 from pathlib import Path
 
 from raftkv import __version__
-from raftkv.clock import unix_time
-from raftkv.config import ServerConfig, parse_duration
-from raftkv.memory import available_bytes
+from raftkv._cluster.config import ServerConfig, parse_duration
+from raftkv._cluster.tls import TLSSettings
+from raftkv._runtime.clock import unix_time
+from raftkv._runtime.memory import available_bytes
 from raftkv.server.http2.options import ServerOptions
 from raftkv.server.raft.config import Config as RaftConfig
 from raftkv.server.replica.components import ReplicaSettings
@@ -13,7 +14,6 @@ from raftkv.server.rpc.authentication import AuthOptions
 from raftkv.server.rpc.kv import Limits
 from raftkv.server.rpc.watch import WatchSettings
 from raftkv.server.storage.identity import Identity
-from raftkv.tls import TLSSettings
 
 MESSAGE_OVERHEAD_BYTES = 512 * 1024
 """How much larger a gRPC message may be than the limit of the request, as in etcd."""
@@ -135,7 +135,7 @@ def ensure_certificate(settings: TLSSettings | None, config: ServerConfig) -> TL
         ConfigError: it cannot be written.
     """
     if settings is not None and settings.self_signed:
-        from raftkv.tls.self_signed import ensure_certificate  # noqa: PLC0415 (rarely needed, and slow to load)
+        from raftkv._cluster.tls.self_signed import ensure_certificate  # noqa: PLC0415 (rarely needed, and slow to load)
 
         urls = {*config.client_urls, *config.peer_urls}.union(*config.listen_urls.values())
         years = config.self_signed_cert_validity

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import structlog
 
-from raftkv.atomic_file import replace_file
-from raftkv.config import ServerConfig
+from raftkv._cluster.config import ServerConfig
+from raftkv._cluster.tls import ClientTLS
+from raftkv._runtime.atomic_file import replace_file
 from raftkv.errors import ConfigError, PeerError
 from raftkv.pb.rpc import Member
 from raftkv.server.node.component_settings import ensure_certificate
@@ -23,7 +24,6 @@ from raftkv.server.storage.data_dir import sync_directory
 from raftkv.server.storage.engine import Batch, Engine, Table
 from raftkv.server.storage.identity import Identity
 from raftkv.server.storage.overlay import Overlay
-from raftkv.tls import ClientTLS
 
 log = structlog.get_logger(__name__)
 

@@ -2,7 +2,7 @@
 
 A first member votes with an empty log. A node that has voted before and has lost its data must not do that: together with
 another member it could elect a leader that lacks an acknowledged entry. So a node without data first queries the other members
-of --initial-cluster, and raftkv.membership decides by their responses.
+of --initial-cluster, and raftkv._cluster.membership decides by their responses.
 
 As in etcd, a member has run if the others know its client URLs (server/etcdserver/cluster_util.go, isMemberBootstrapped).
 """
@@ -15,9 +15,10 @@ import structlog
 from google.protobuf.message import DecodeError
 
 from raftkv import __version__
-from raftkv.config import ServerConfig
+from raftkv._cluster.config import ServerConfig
+from raftkv._cluster.membership import Action, Answer, Decision, WithoutData, decide
+from raftkv._cluster.tls import ClientTLS, ServerTLS
 from raftkv.errors import PeerError
-from raftkv.membership import Action, Answer, Decision, WithoutData, decide
 from raftkv.pb.rpc import Member
 from raftkv.server.node.addresses import listening_urls
 from raftkv.server.node.client_server import listening_on
@@ -28,7 +29,6 @@ from raftkv.server.peer.tcp import LocalNode, TcpTransport
 from raftkv.server.raft.messages import InstallSnapshot, Message
 from raftkv.server.replica.bootstrap import member_id, token_hash
 from raftkv.server.storage.identity import Identity
-from raftkv.tls import ClientTLS, ServerTLS
 
 log = structlog.get_logger(__name__)
 

@@ -6,7 +6,9 @@ from urllib.parse import urlsplit
 
 import structlog
 
-from raftkv.config import WILDCARDS, ServerConfig
+from raftkv._cluster.config import WILDCARDS, ServerConfig
+from raftkv._cluster.tls import ClientTLS
+from raftkv._runtime.setting_text import misplaced_data
 from raftkv.errors import ConfigError
 from raftkv.pb.rpc import Member
 from raftkv.server.node.addresses import check_peer_urls
@@ -28,8 +30,6 @@ from raftkv.server.storage.data_dir import refuse_data_of_etcd
 from raftkv.server.storage.engine import Engine
 from raftkv.server.storage.identity import Identity, read_directory_ids, read_identity
 from raftkv.server.storage.overlay import Overlay
-from raftkv.setting_text import misplaced_data
-from raftkv.tls import ClientTLS
 
 log = structlog.get_logger(__name__)
 

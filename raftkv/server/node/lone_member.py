@@ -9,8 +9,8 @@ They have another cluster id if the member was restored before, and expect anoth
 import asyncio
 from pathlib import Path
 
-from raftkv.atomic_file import replace_file
-from raftkv.config import ServerConfig
+from raftkv._cluster.config import ServerConfig
+from raftkv._runtime.atomic_file import replace_file
 from raftkv.errors import ConfigError
 from raftkv.server.node.addresses import is_loopback
 from raftkv.server.peer.link import LAST_RETRY_S

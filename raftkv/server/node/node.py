@@ -6,8 +6,9 @@ from collections.abc import Callable, Mapping
 import structlog
 
 from raftkv import __version__
-from raftkv.clock import unix_time
-from raftkv.config import ServerConfig
+from raftkv._cluster.config import ServerConfig
+from raftkv._cluster.tls import ClientTLS, ServerTLS
+from raftkv._runtime.clock import unix_time
 from raftkv.server.metrics.jobs import JobTimes
 from raftkv.server.metrics.loop_lag import LoopLag
 from raftkv.server.node.component_settings import auth_options, ensure_certificate, replica_settings
@@ -29,7 +30,6 @@ from raftkv.server.rpc.quota_limiter import QuotaLimiter
 from raftkv.server.state.jobs import Job
 from raftkv.server.storage.identity import Identity, read_directory_ids, write_directory_ids
 from raftkv.server.storage.rocks import RocksEngine
-from raftkv.tls import ClientTLS, ServerTLS
 
 log = structlog.get_logger(__name__)
 

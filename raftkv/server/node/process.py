@@ -20,15 +20,18 @@ from typing import Any
 import structlog
 import uvloop
 
-from raftkv import __version__, build, dns
-from raftkv.clock import BootClock, unix_time
-from raftkv.config import ServerConfig, parse_words
+from raftkv import __version__, build
+from raftkv._cluster.config import ServerConfig, parse_words
+from raftkv._net import dns
+from raftkv._net.tracing import Recorder, open_recorder
+from raftkv._runtime.clock import BootClock, unix_time
 from raftkv.errors import RaftKVError, RemovedMemberError, StorageError
 from raftkv.server.node import systemd
 from raftkv.server.node.addresses import listening_urls, with_reachable_urls
 from raftkv.server.node.client_server import ClientServer, listening_on
 from raftkv.server.node.component_settings import raft_config
 from raftkv.server.node.identity import check_peers, load_or_create_identity, warn_about_peer_urls
+from raftkv.server.node.logs import LogOutputs, configure_logs
 from raftkv.server.node.lone_member import check_mark
 from raftkv.server.node.node import Node
 from raftkv.server.node.removal import record_instance, set_data_aside
@@ -44,8 +47,6 @@ from raftkv.server.replica.snapshots import on_storage
 from raftkv.server.storage.rocks import RocksEngine
 from raftkv.server.storage.thread import StorageThread
 from raftkv.server.threads import block_sigusr1, sigusr1_blocked
-from raftkv.telemetry import LogOutputs, configure_logs
-from raftkv.tracing import Recorder, open_recorder
 
 log = structlog.get_logger(__name__)
 

@@ -15,15 +15,15 @@ from typing import Protocol
 
 import structlog
 
+from raftkv._cluster.config import ServerConfig
+from raftkv._cluster.tls import ClientTLS
+from raftkv._runtime.setting_text import clean_text
 from raftkv.client import Client, TLSConfig
-from raftkv.config import ServerConfig
 from raftkv.errors import ConfigError, NotAllowedError, RaftKVError
 from raftkv.pb.rpc import Member, MemberListResponse
 from raftkv.server.node.component_settings import ensure_certificate
 from raftkv.server.node.formation import find_by_peer_urls
 from raftkv.server.peer.discovery import fetch_members
-from raftkv.setting_text import clean_text
-from raftkv.tls import ClientTLS
 
 log = structlog.get_logger(__name__)
 

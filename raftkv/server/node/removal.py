@@ -10,10 +10,10 @@ from functools import partial
 
 import structlog
 
-from raftkv.atomic_file import replace_file
-from raftkv.config import ServerConfig
+from raftkv._cluster.config import ServerConfig
+from raftkv._cluster.membership import Action, Quorum, WithData, decide
+from raftkv._runtime.atomic_file import replace_file
 from raftkv.errors import RemovedMemberError, StorageError
-from raftkv.membership import Action, Quorum, WithData, decide
 from raftkv.server.replica.replica import Replica
 from raftkv.server.threads import sigusr1_blocked
 

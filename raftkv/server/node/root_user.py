@@ -9,13 +9,13 @@ from pathlib import Path
 
 import structlog
 
+from raftkv._runtime.setting_text import has_stray_text
 from raftkv.client.transport.credentials import read_password
 from raftkv.errors import RequestError, UserAlreadyExistsError
 from raftkv.pb import rpc
 from raftkv.server.replica.replica import Replica
 from raftkv.server.state.auth.passwords import PasswordHasher
 from raftkv.server.state.command import AUTH_ENABLE, USER_ADD, USER_CHANGE_PASSWORD, USER_DELETE, USER_GRANT_ROLE, body
-from raftkv.setting_text import has_stray_text
 
 log = structlog.get_logger(__name__)
 

@@ -18,7 +18,7 @@ from contextlib import suppress
 import structlog
 
 from raftkv.errors import ConfigError
-from raftkv.telemetry import LogOutputs
+from raftkv.server.node.logs import LogOutputs
 
 log = structlog.get_logger(__name__)
 

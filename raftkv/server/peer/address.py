@@ -2,9 +2,9 @@
 
 from typing import NamedTuple
 
+from raftkv._cluster.tls import ClientTLS
+from raftkv._cluster.tls.names import is_host
 from raftkv.errors import PeerError
-from raftkv.tls import ClientTLS
-from raftkv.tls.names import is_host
 
 
 class Address(NamedTuple):

@@ -16,6 +16,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 import structlog
 
+from raftkv._cluster.tls import ServerTLS
+from raftkv._cluster.tls.log_throttle import LogThrottle
+from raftkv._cluster.tls.names import certificate_hosts, valid_for
 from raftkv.errors import PeerError
 from raftkv.pb import raft as pb
 from raftkv.pb.rpc import Member
@@ -24,9 +27,6 @@ from raftkv.server.peer.dialling import Dialler
 from raftkv.server.peer.directory_ids import REMEDY, DirectoryIds
 from raftkv.server.peer.discovery import request_members
 from raftkv.server.peer.greeting import HELLO_TIMEOUT_S, PROTOCOL, LocalNode, version_refusal
-from raftkv.tls import ServerTLS
-from raftkv.tls.log_throttle import LogThrottle
-from raftkv.tls.names import certificate_hosts, valid_for
 
 log = structlog.get_logger(__name__)
 

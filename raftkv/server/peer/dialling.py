@@ -10,11 +10,11 @@ from socket import gaierror
 
 import structlog
 
-from raftkv import dns
+from raftkv._cluster.tls import ClientTLS
+from raftkv._net import dns
 from raftkv.errors import PeerError
 from raftkv.server.peer.address import Address
 from raftkv.server.peer.greeting import HELLO_TIMEOUT_S, tune
-from raftkv.tls import ClientTLS
 
 log = structlog.get_logger(__name__)
 

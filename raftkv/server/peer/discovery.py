@@ -17,6 +17,7 @@ from functools import partial
 
 from google.protobuf.message import DecodeError
 
+from raftkv._cluster.tls import ClientTLS
 from raftkv.errors import ConfigError, PeerError
 from raftkv.pb import raft as pb
 from raftkv.pb.rpc import Member
@@ -24,7 +25,6 @@ from raftkv.server.peer.address import Address
 from raftkv.server.peer.dialling import connect, open_streams
 from raftkv.server.peer.framing import pack
 from raftkv.server.peer.greeting import PROTOCOL, read_frame, read_welcome, version_refusal
-from raftkv.tls import ClientTLS
 
 ANSWER_TIMEOUT_S = 5.0
 ROUNDS = 10

@@ -16,6 +16,7 @@ from typing import Protocol, cast
 import structlog
 from google.protobuf.message import DecodeError
 
+from raftkv._cluster.tls.log_throttle import LogThrottle
 from raftkv.errors import PeerError
 from raftkv.pb import raft as pb
 from raftkv.server.peer.codec import MalformedFrameError, PeerMessage, decode
@@ -25,7 +26,6 @@ from raftkv.server.peer.rpc import RPC_MESSAGES, PeerResponse
 from raftkv.server.peer.snapshot_frames import SnapshotFrames
 from raftkv.server.peer.transport import TransportHandler
 from raftkv.server.raft.messages import InstallSnapshot
-from raftkv.tls.log_throttle import LogThrottle
 
 log = structlog.get_logger(__name__)
 

@@ -15,6 +15,7 @@ from typing import Protocol, cast
 import structlog
 from google.protobuf.message import DecodeError
 
+from raftkv._cluster.tls.log_throttle import LogThrottle
 from raftkv.errors import PeerError
 from raftkv.pb import raft as pb
 from raftkv.server.peer.codec import MalformedFrameError
@@ -22,7 +23,6 @@ from raftkv.server.peer.dialling import Dialler, PeerNotListeningError
 from raftkv.server.peer.framing import MAX_FRAME_BYTES, Deframer, pack
 from raftkv.server.peer.greeting import HELLO_TIMEOUT_S, MAX_HELLO_BYTES, version_refusal
 from raftkv.server.peer.transport import SEND_WINDOW_BYTES, TransportHandler
-from raftkv.tls.log_throttle import LogThrottle
 
 log = structlog.get_logger(__name__)
 

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import ClassVar
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv.errors import (
     Code,
     PeerUnreachableError,
@@ -29,7 +29,7 @@ from raftkv.errors import (
     UnimplementedError,
     error_of_status,
 )
-from raftkv.reply import Reply
+from raftkv.server.reply import Reply
 
 MAX_OUTSTANDING = 10_000
 """Pending requests of this node, of each method. More are rejected here."""

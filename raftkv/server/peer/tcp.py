@@ -29,6 +29,8 @@ from typing import Any
 
 import structlog
 
+from raftkv._cluster.tls import ClientTLS, ServerTLS, TLSListener
+from raftkv._cluster.tls.log_throttle import LogThrottle
 from raftkv.errors import Code, PeerError, RaftKVError, TooManyRequestsError
 from raftkv.pb import raft as pb
 from raftkv.server.peer.admission import Admission
@@ -42,8 +44,6 @@ from raftkv.server.peer.link import Link
 from raftkv.server.peer.rpc import PeerRequest, PeerResponse
 from raftkv.server.peer.transport import SEND_WINDOW_BYTES, TransportHandler
 from raftkv.server.raft.messages import InstallSnapshot
-from raftkv.tls import ClientTLS, ServerTLS, TLSListener
-from raftkv.tls.log_throttle import LogThrottle
 
 __all__ = ["LocalNode", "TcpTransport"]
 

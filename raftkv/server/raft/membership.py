@@ -9,8 +9,8 @@ committed in its own term (raft-dev, July 2015).
 from bisect import bisect_right
 from collections.abc import Sequence
 
+from raftkv._net.wire import read_varint, varint
 from raftkv.server.raft.messages import NO_NODE, ChangeKind, Entry, Membership, MembershipChange, SnapshotMetadata
-from raftkv.wire import read_varint, varint
 
 # The tags of raftkv.raft.MembershipChange. Raft does not import protobuf; tests compare the bytes with protobuf's.
 _KIND = 0x08

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import structlog
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv.errors import RequestError
 from raftkv.pb.rpc import CompactionRequest
 from raftkv.server.replica.replica import Replica

@@ -17,9 +17,9 @@ from typing import Any
 import structlog
 
 from raftkv.errors import FutureRevisionError, MalformedRequestError, RequestError, RequestTimeoutError, UnavailableError
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.state.mvcc.hashing import KeyValueHash
 from raftkv.server.state.mvcc.read_view import ReadView
 from raftkv.server.state.table_hashes import HASHED_TABLES, hash_other_tables

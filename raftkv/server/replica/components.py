@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from random import Random
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv.server.raft.config import Config
 from raftkv.server.raft.raft import Raft
 from raftkv.server.state.jobs.rules import MAX_JOBS

@@ -22,10 +22,10 @@ import structlog
 
 from raftkv.errors import RequestError, StorageError
 from raftkv.pb.rpc import CORRUPT, AlarmRequest, AlarmType
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.checksums import Checksums, response_of
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.state.command import ALARM, body
 from raftkv.server.state.mvcc.hashing import KeyValueHash
 from raftkv.server.state.table_hashes import HASHED_TABLES

@@ -9,11 +9,11 @@ from collections.abc import AsyncGenerator, Callable
 from itertools import islice
 
 from raftkv.errors import StoppedError, StorageError, TooManyRequestsError
-from raftkv.reply import Reply
 from raftkv.server.replica.backup.etcd_snapshot import etcd_snapshot_blobs
 from raftkv.server.replica.components import ReplicaComponents
 from raftkv.server.replica.metrics import ReplicaMetrics
 from raftkv.server.replica.snapshots import on_storage
+from raftkv.server.reply import Reply
 from raftkv.server.state.machine import read_snapshot_metadata
 from raftkv.server.storage.snapshot_file import Blob, snapshot_file_blobs
 from raftkv.server.threshold import Threshold

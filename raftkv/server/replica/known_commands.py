@@ -7,9 +7,9 @@ reported that it knows it. A report holds until the connection to its member is 
 from typing import Final
 
 from raftkv.pb.command import Command
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod, PeerRpc
 from raftkv.server.raft.quorum import is_quorum
+from raftkv.server.reply import Reply
 from raftkv.server.state.command import CommandType
 from raftkv.server.state.machine import StateMachine
 

@@ -9,7 +9,7 @@ So only use it for requests that are safe to repeat (raftkv.server.peer.rpc).
 
 from collections.abc import Callable
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv.errors import (
     LeaderFailureTimeoutError,
     NoLeaderError,
@@ -19,9 +19,9 @@ from raftkv.errors import (
     StoppedError,
     TooManyRequestsError,
 )
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import MAX_OUTSTANDING, PeerRpc, PendingLoad
 from raftkv.server.raft.messages import NO_NODE
+from raftkv.server.reply import Reply
 
 _RETRYABLE = (NotLeaderError, NoLeaderError, PeerUnreachableError, RequestTimeoutError)
 """Errors that only mean that the node did not lead, or was not reached."""

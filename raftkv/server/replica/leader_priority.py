@@ -19,12 +19,12 @@ from struct import Struct
 
 import structlog
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv.errors import MalformedRequestError
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod, PeerRpc
 from raftkv.server.raft.messages import NO_NODE
 from raftkv.server.raft.raft import Raft
+from raftkv.server.reply import Reply
 
 log = structlog.get_logger(__name__)
 

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from google.protobuf.message import DecodeError
 
 from raftkv.errors import RequestError, TooManyRequestsError, UnavailableError
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
+from raftkv.server.reply import Reply
 from raftkv.server.threshold import Threshold
 
 MAX_BATCH_BYTES: Threshold = 1024 * 1024

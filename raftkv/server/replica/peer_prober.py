@@ -11,13 +11,13 @@ from functools import partial
 from struct import Struct
 from typing import Final
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv.errors import MalformedRequestError, RequestError
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.raft.quorum import is_quorum
 from raftkv.server.replica.metrics import Histogram
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 
 INTERVAL_S: Final = 1.0
 TIMEOUT_S: Final = 3.0

@@ -14,14 +14,14 @@ from collections.abc import Iterable, Sequence
 
 from google.protobuf.message import DecodeError
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv.errors import RequestError, StoppedError, TooManyRequestsError, UnavailableError
 from raftkv.pb.lighthouse import LighthouseAnswers, LighthouseNews
 from raftkv.pb.torchft import LighthouseQuorumResponse, QuorumMember
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.raft.messages import NO_NODE
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 
 POLL_INTERVAL_S = 0.1
 """The interval at which new calls and heartbeats are sent."""

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from raftkv.errors import RequestError, RequestTimeoutError, UnavailableError
-from raftkv.reply import Reply
+from raftkv.server.reply import Reply
 from raftkv.server.state.machine import StateMachine
 from raftkv.server.state.mvcc.read_view import ReadView
 

@@ -16,6 +16,8 @@ from typing import Any
 
 from google.protobuf.message import DecodeError
 
+from raftkv._net.tracing import TraceContext, pack
+from raftkv._net.wire import bytes_field, varint
 from raftkv.errors import (
     LeaderFailureTimeoutError,
     MalformedRequestError,
@@ -26,11 +28,9 @@ from raftkv.errors import (
     TooManyRequestsError,
 )
 from raftkv.pb.command import Command, RequestId
-from raftkv.reply import Reply
 from raftkv.server.encoding.tags import tag
+from raftkv.server.reply import Reply
 from raftkv.server.state.auth.store import AuthInfo
-from raftkv.tracing import TraceContext, pack
-from raftkv.wire import bytes_field, varint
 
 MAX_PENDING_BYTES: int = 256 * 1024 * 1024
 """The size of the commands that may wait at once."""

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from raftkv.errors import RequestError, RequestTimeoutError, StoppedError, TooManyRequestsError
-from raftkv.reply import Reply
+from raftkv.server.reply import Reply
 from raftkv.server.threshold import Threshold
 
 RETRY_S = 0.5

@@ -15,9 +15,9 @@ from collections import deque
 from collections.abc import Callable, Generator
 from typing import Any
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv.errors import RequestError, StoppedError, StorageError, TooManyRequestsError
-from raftkv.reply import Reply
+from raftkv.server.reply import Reply
 from raftkv.server.threshold import Threshold
 
 TURN_SHARE_S = 0.003

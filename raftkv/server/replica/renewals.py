@@ -13,11 +13,11 @@ the grace period in its report to the end of its own other renewals.
 
 from math import ceil, inf
 
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.leader.primary_lessor import DEFERRED, pack_disconnects, pack_renewal, unpack_ids
 from raftkv.server.replica.leader_request_batcher import BatchSettings, LeaderRequestBatcher
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.threshold import Threshold
 
 MAX_IDS: Threshold = 10_000

@@ -19,7 +19,9 @@ from asyncio import AbstractEventLoop, Future, TaskGroup, TimerHandle
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from typing import Any
 
-from raftkv.clock import Clock
+from raftkv._net.tracing import TraceContext
+from raftkv._net.wire import bytes_field, varint
+from raftkv._runtime.clock import Clock
 from raftkv.errors import (
     ProposalDroppedError,
     ReadDroppedError,
@@ -31,7 +33,6 @@ from raftkv.errors import (
 )
 from raftkv.pb.command import RequestId
 from raftkv.pb.rpc import Member, ResponseHeader
-from raftkv.reply import Reply
 from raftkv.server.encoding.tags import HEADER, HEADER_REVISION, HEADER_TERM
 from raftkv.server.peer.rpc import PeerRequest, PeerResponse, PeerRpc
 from raftkv.server.peer.transport import PeerTransport
@@ -58,6 +59,7 @@ from raftkv.server.replica.request_tracer import RequestTracer
 from raftkv.server.replica.snapshots import IncomingSnapshot, OutgoingSnapshots
 from raftkv.server.replica.state_work import StateWork
 from raftkv.server.replica.storage_writer import StorageWriter
+from raftkv.server.reply import Reply
 from raftkv.server.state import ApplyResult
 from raftkv.server.state.auth.store import AuthInfo
 from raftkv.server.state.command import CLAIM
@@ -66,8 +68,6 @@ from raftkv.server.state.mvcc.store import MvccStore
 from raftkv.server.storage.engine import LOST_DATA_ADVICE
 from raftkv.server.threshold import Threshold
 from raftkv.server.watch import Hub, HubDependencies
-from raftkv.tracing import TraceContext
-from raftkv.wire import bytes_field, varint
 
 MAX_OFFER_BYTES: Threshold = 1024 * 1024
 """The size of the proposals that are offered to Raft at once. The rest follows in the same turn."""

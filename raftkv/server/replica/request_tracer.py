@@ -6,12 +6,12 @@ from typing import Any
 
 import structlog
 
-from raftkv.clock import Clock
+from raftkv._net.tracing import Recorder, TraceContext, current, unpack
+from raftkv._runtime.clock import Clock
 from raftkv.pb.command import Command
 from raftkv.server.raft.messages import Entry
 from raftkv.server.replica.proposals import Proposal
 from raftkv.server.replica.timeline import Stage, Timeline
-from raftkv.tracing import Recorder, TraceContext, current, unpack
 
 log = structlog.get_logger(__name__)
 

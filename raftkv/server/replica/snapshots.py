@@ -19,7 +19,6 @@ from google.protobuf.message import DecodeError
 
 from raftkv.errors import PeerError, RequestError
 from raftkv.pb import raft as pb
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod, PeerRpc
 from raftkv.server.peer.transport import PeerTransport
 from raftkv.server.raft.messages import InstallSnapshot, SnapshotMetadata
@@ -29,6 +28,7 @@ from raftkv.server.replica.metrics import ReplicaMetrics
 from raftkv.server.replica.read_scheduler import ReadScheduler
 from raftkv.server.replica.state_work import load_snapshot
 from raftkv.server.replica.storage_writer import StorageWriter
+from raftkv.server.reply import Reply
 from raftkv.server.state.machine import read_snapshot_metadata
 from raftkv.server.storage.snapshot import SnapshotMessage, SnapshotReceiver, snapshot_messages
 from raftkv.server.storage.thread import StorageExecutor

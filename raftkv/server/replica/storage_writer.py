@@ -16,7 +16,7 @@ from asyncio import AbstractEventLoop, TimerHandle
 from collections.abc import Callable
 from math import inf
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv.server.raft.messages import HardState
 from raftkv.server.raft.ready import Persist
 from raftkv.server.replica.metrics import ReplicaMetrics

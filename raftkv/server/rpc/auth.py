@@ -10,8 +10,8 @@ from typing import Any, Protocol
 from raftkv.errors import AuthFailedError, AuthNotEnabledError, AuthOldRevisionError, Code, NoPasswordUserError, RequestError
 from raftkv.pb import rpc
 from raftkv.pb.command import IssueToken
-from raftkv.reply import Reply
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.metadata import request_id
 from raftkv.server.rpc.method import Call, Kind, RpcMethod

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from raftkv.clock import Clock, unix_time
+from raftkv._runtime.clock import Clock, unix_time
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.auth import Issuer, LogIssuer, SigningIssuer
 from raftkv.server.rpc.authorizer import Authorizer

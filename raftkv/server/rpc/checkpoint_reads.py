@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from operator import attrgetter
 
+from raftkv._net.wire import bytes_field
 from raftkv.pb import rendezvous as pb
 from raftkv.server.encoding.tags import tag
 from raftkv.server.state.jobs import Job, JobStore
 from raftkv.server.state.jobs.checkpoints import Checkpoint
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
-from raftkv.wire import bytes_field
 
 MAX_ENCODED_CHECKPOINTS = 8
 

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from raftkv.errors import RequestError, UnimplementedError
 from raftkv.pb.clients import ListClientsRequest, ListClientsResponse, MemberClients
 from raftkv.pb.rpc import Member
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.method import Call, ConnectedClient, Kind, RpcMethod
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 

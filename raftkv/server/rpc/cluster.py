@@ -7,16 +7,16 @@ whichever node gets the request.
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from raftkv.config import parse_url
+from raftkv._cluster.config import parse_url
+from raftkv._cluster.tls.names import is_host
 from raftkv.errors import BadMemberUrlsError, ConfigError, UnhealthyClusterError
 from raftkv.pb import rpc
 from raftkv.pb.command import ChangeMember
-from raftkv.reply import Reply
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.state.auth.store import ANONYMOUS
 from raftkv.server.state.command import CHANGE_MEMBER, body
-from raftkv.tls.names import is_host
 
 PREFIX = "/etcdserverpb.Cluster/Member"
 MAX_PEER_URLS = 64

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv.server.state.jobs import Job, JobObserver
 
 MAX_LAG_S = 5.0

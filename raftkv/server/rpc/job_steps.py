@@ -9,10 +9,10 @@ from raftkv.errors import InvalidArgumentError, NotAllowedError
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rpc import DeleteRangeRequest, RangeRequest, ResponseHeader
 from raftkv.recipes.requests import prefix_end
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.heartbeats import heartbeats, node_heartbeats
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.state.jobs import check_change

@@ -21,11 +21,11 @@ from raftkv.errors import (
     WriteTooCostlyError,
 )
 from raftkv.pb import rpc
-from raftkv.reply import Reply
 from raftkv.server.encoding.kv import is_plain_get
 from raftkv.server.encoding.txn import read_plain_txn
 from raftkv.server.replica.backend_quota import BackendQuota, cost_of_put
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.metadata import max_staleness_s, request_id
 from raftkv.server.rpc.method import Call, Kind, RpcMethod

@@ -12,12 +12,12 @@ from typing import Any
 
 from raftkv.errors import LeaseTooLongError, PermissionDeniedError, RequestError
 from raftkv.pb import rpc
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.backend_quota import BackendQuota
 from raftkv.server.replica.leader.primary_lessor import pack_question
 from raftkv.server.replica.renewals import BoundStream, Renewals
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.leader_monitor import LeaderMonitor
 from raftkv.server.rpc.metadata import disconnect_grace_ms, needs_leader, request_id

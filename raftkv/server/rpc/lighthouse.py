@@ -10,8 +10,8 @@ from urllib.parse import unquote
 from raftkv.errors import InvalidArgumentError, RequestTooLargeError
 from raftkv.pb import torchft as pb
 from raftkv.pb.rpc import DeleteRangeRequest
-from raftkv.reply import Reply
 from raftkv.server.replica.pending_quorum_calls import PendingQuorumCalls
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.state.lighthouse import DEFAULT_JOB, check_job_name

@@ -14,9 +14,9 @@ from raftkv.errors import (
     TransferDroppedError,
 )
 from raftkv.pb import rpc
-from raftkv.reply import Reply
 from raftkv.server.replica.backend_quota import BackendQuota
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.downgrades import API_VERSION, STORAGE_VERSION, Downgrades
 from raftkv.server.rpc.metadata import snapshot_format

@@ -9,8 +9,8 @@ from functools import partial
 
 from raftkv.errors import RequestError, error_of_status
 from raftkv.pb.rendezvous import NodeReports, NodeReportsResult
-from raftkv.reply import Reply
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.method import Call
 from raftkv.server.state.auth.store import AuthInfo
 from raftkv.server.state.command import NODE_REPORTS, body

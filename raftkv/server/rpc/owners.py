@@ -13,9 +13,9 @@ from google.protobuf.message import DecodeError, Message
 from raftkv.errors import InvalidArgumentError, NotLeaderError
 from raftkv.pb import rpc
 from raftkv.pb.owners import FindOwnersRequest, KeyOwners, ReportOwnersResponse
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 

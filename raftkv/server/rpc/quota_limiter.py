@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
-from raftkv.clock import TokenBucket
+from raftkv._runtime.clock import TokenBucket
 from raftkv.errors import QuotaExceededError
 from raftkv.pb.quota import Quota
 from raftkv.pb.rpc import DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, WatchCreateRequest

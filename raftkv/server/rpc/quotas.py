@@ -6,8 +6,8 @@ from raftkv.errors import InvalidArgumentError, NotAllowedError, QuotaNotFoundEr
 from raftkv.pb import quota as pb
 from raftkv.pb.rpc import RangeRequest, ResponseHeader
 from raftkv.recipes.requests import prefix_end
-from raftkv.reply import Reply
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.metadata import request_id
 from raftkv.server.rpc.method import Call, Kind, RpcMethod

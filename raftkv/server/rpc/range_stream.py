@@ -4,6 +4,7 @@ from asyncio import Semaphore
 from collections.abc import AsyncIterator, Callable, Generator
 from typing import Any, Final, cast
 
+from raftkv._net.wire import varint
 from raftkv.pb import rpc
 from raftkv.server.encoding.tags import tag
 from raftkv.server.replica.read_scheduler import SHORT_ROWS
@@ -13,7 +14,6 @@ from raftkv.server.rpc.kv import KVService
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.state.mvcc.checks import check_range_stream
 from raftkv.server.state.mvcc.sliced_work import SlicedWork
-from raftkv.wire import varint
 
 METHOD: Final = "/etcdserverpb.KV/RangeStream"
 RANGE_RESPONSE_TAG: Final = tag(rpc.RangeStreamResponse, "range_response")

@@ -14,7 +14,7 @@ from typing import Any
 from raftkv.errors import TooManyRequestsError
 from raftkv.pb.command import RequestId
 from raftkv.pb.update import Change, UpdateRequest
-from raftkv.reply import Reply
+from raftkv.server.reply import Reply
 from raftkv.server.state.machine import StateMachine
 from raftkv.server.state.request_ids import MAX_RESPONSE_BYTES, MAX_UPDATE_RESPONSE_BYTES, account_of
 from raftkv.server.state.updates import queue_range

@@ -5,10 +5,10 @@ from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import replace
 from typing import Any
 
-from raftkv.reply import Reply
+from raftkv._net.tracing import OpenSpan, Recorder, Sampling, current
+from raftkv._net.tracing.context import call_attributes
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.method import Call, Kind, RpcMethod, RpcResponse
-from raftkv.tracing import OpenSpan, Recorder, Sampling, current
-from raftkv.tracing.context import call_attributes
 
 
 def traced(method: RpcMethod, recorder: Recorder, sampling: Sampling) -> RpcMethod:

@@ -13,6 +13,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from raftkv._net.wire import bytes_field
 from raftkv.pb import rpc
 from raftkv.pb.command import Command
 from raftkv.pb.quota import RemoveQuotaResponse, SetQuotaResponse
@@ -22,7 +23,6 @@ from raftkv.server.encoding.tags import tag
 from raftkv.server.state.mvcc import SlicedWork
 from raftkv.server.state.mvcc.checks import contains_put
 from raftkv.server.state.parts import Result, StateParts
-from raftkv.wire import bytes_field
 
 
 class CommandPermission(Enum):

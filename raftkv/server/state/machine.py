@@ -92,7 +92,7 @@ class ApplyResult(NamedTuple):
     txn_fields: bytes | None = None
     """The encoded fields after the header in the response of a plain transaction; None for a put, which has no others."""
     trace: bytes = b""
-    """Trace context of the request, where it is recorded (raftkv.tracing)."""
+    """Trace context of the request, where it is recorded (raftkv._net.tracing)."""
     pieces: Sequence[bytes] = ()
     """The encoded fields of a large response that `response` lacks."""
 

@@ -33,6 +33,7 @@ from typing import Any, NamedTuple
 from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 
+from raftkv._net.wire import bytes_field, varint
 from raftkv.errors import AnswerNotKeptError, Code, RequestError, RequestIdExpiredError
 from raftkv.pb.command import Command, DropRecordedResponses
 from raftkv.pb.rpc import PutResponse, TxnResponse
@@ -43,7 +44,6 @@ from raftkv.server.state.command import RECORDED_RESPONSES
 from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SLICE_ROWS, SlicedWork
 from raftkv.server.storage.engine import Rows, Table
 from raftkv.server.storage.overlay import Overlay
-from raftkv.wire import bytes_field, varint
 
 WINDOW = 128
 """Sequences that are recorded for each client, the highest one included."""

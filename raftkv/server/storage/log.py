@@ -22,13 +22,13 @@ from collections.abc import Sequence
 from google.protobuf.message import DecodeError
 from zlib_ng.zlib_ng import crc32
 
+from raftkv._net.wire import varint
 from raftkv.errors import CompactedLogError, StorageError, UnavailableLogError
 from raftkv.pb import raft as pb
 from raftkv.server.encoding.tags import tag
 from raftkv.server.raft.messages import NO_NODE, Entry, EntryKind, HardState, SnapshotMetadata
 from raftkv.server.raft.terms import TermRuns
 from raftkv.server.storage.engine import Batch, Engine, Reader, Table
-from raftkv.wire import varint
 
 _HARD_STATE_KEY = b"hard_state"
 _START_KEY = b"log_start"

@@ -11,7 +11,7 @@ import threading
 from pathlib import Path
 from typing import NamedTuple
 
-from raftkv.atomic_file import replace_file
+from raftkv._runtime.atomic_file import replace_file
 from raftkv.server.storage.files import RECORD_HEADER_BYTES, SYNCED, log_file, log_files, number_of
 
 # os.lseek releases the interpreter's lock, and a busy event loop would then keep it for up to 5 ms before each sync.

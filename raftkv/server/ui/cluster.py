@@ -11,12 +11,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv.errors import MalformedRequestError, PeerUnreachableError, RequestError
 from raftkv.pb.rpc import AlarmType, Member
-from raftkv.reply import Reply
 from raftkv.server.metrics.sources import Sources
 from raftkv.server.peer.rpc import PeerMethod
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.method import Call
 from raftkv.server.ui.activity import Sample, charts
 from raftkv.server.ui.api import Json, QueryParameters

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from aiohttp.web import BaseRequest, Response
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv.errors import RequestError
 from raftkv.pb.auth import Permission, Role
 from raftkv.recipes.requests import ALL_KEYS

@@ -8,8 +8,8 @@ from dataclasses import replace
 from math import inf
 from typing import Final
 
-from raftkv import health_rules
-from raftkv.health_rules import Finding, Severity
+from raftkv._cluster import health_rules
+from raftkv._cluster.health_rules import Finding, Severity
 from raftkv.server.ui.api import Json
 
 SEVERITIES: Final = {Severity.CRITICAL: "bad", Severity.WARNING: "warn"}

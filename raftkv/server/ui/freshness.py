@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import Final
 
 from raftkv.errors import RequestError
-from raftkv.reply import Reply
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 
 READ_TIMEOUT_S: Final = 1.0
 """In addition to the usual latency of a quorum. Well within the five seconds after which a page reports a silent member."""

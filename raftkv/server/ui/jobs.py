@@ -10,10 +10,8 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from raftkv.clock import unix_time
-from raftkv.job_account import STATE_NAMES, account, cause_of_state, line_of
+from raftkv._runtime.clock import unix_time
 from raftkv.pb.rendezvous import BarrierResponse, End, Goodput, JobSettings, Outcome, Phase, RankOrder, StepsRequest
-from raftkv.round_end.record import row_of
 from raftkv.server.gateway.json_encoder import to_json
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.method import Call
@@ -37,6 +35,8 @@ from raftkv.server.ui.api import Json, Methods, QueryAuthorizer, QueryParameters
 from raftkv.server.ui.leases import RESPONSE_TIMEOUT_S
 from raftkv.server.ui.quorums import QuorumsView
 from raftkv.server.ui.round_history import RoundHistory, reported_step
+from raftkv.training.job_account import STATE_NAMES, account, cause_of_state, line_of
+from raftkv.training.round_end.record import row_of
 
 MAX_BARRIERS: Final = 50
 MAX_CHECKPOINTS: Final = 50

@@ -11,10 +11,10 @@ from itertools import islice
 from typing import Final
 
 from raftkv.pb.rpc import LeaseTimeToLiveResponse
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.leader.primary_lessor import pack_question
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.method import Call
 from raftkv.server.state.lease import Lease
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork

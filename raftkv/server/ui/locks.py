@@ -12,7 +12,7 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import Final
 
-from raftkv.clock import unix_time
+from raftkv._runtime.clock import unix_time
 from raftkv.pb.owners import FindOwnersRequest, KeyOwners
 from raftkv.pb.rpc import RangeRequest, RangeResponse
 from raftkv.recipes.contenders import Contender

@@ -10,12 +10,12 @@ from typing import Final
 
 from prometheus_client import ProcessCollector
 
-from raftkv.clock import unix_time
+from raftkv._cluster.health_rules import bucket_p99
+from raftkv._runtime.clock import unix_time
 from raftkv.errors import MalformedRequestError
-from raftkv.health_rules import bucket_p99
-from raftkv.reply import Reply
 from raftkv.server.metrics.sources import Sources
 from raftkv.server.replica.metrics import Histogram
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.downgrades import API_VERSION
 from raftkv.server.ui.api import Json
 

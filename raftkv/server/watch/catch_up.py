@@ -19,7 +19,7 @@ from collections.abc import Callable, Generator
 from random import Random
 from typing import Final, Protocol
 
-from raftkv.reply import Reply
+from raftkv.server.reply import Reply
 from raftkv.server.state.mvcc import Event, MvccStore
 from raftkv.server.state.mvcc.events import LARGE_VERSION_BYTES, EventSelector
 from raftkv.server.state.mvcc.layout import bounds

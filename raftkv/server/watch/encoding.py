@@ -9,11 +9,11 @@ created. Protobuf accepts fields in any order, and omits zero values.
 
 from collections.abc import Iterator, Sequence
 
+from raftkv._net.wire import varint
 from raftkv.pb.rpc import WatchResponse
 from raftkv.server.encoding.events import FRAGMENT, WATCH_ID, event_field
 from raftkv.server.state.mvcc import Event
 from raftkv.server.threshold import Threshold
-from raftkv.wire import varint
 
 MAX_TAIL_BYTES = 11
 MAX_RESPONSE_BYTES: Threshold = 1024 * 1024

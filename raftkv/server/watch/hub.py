@@ -33,7 +33,7 @@ from typing import Any
 from sortedcontainers import SortedDict
 
 from raftkv.pb.rpc import WatchCreateRequest
-from raftkv.reply import Reply
+from raftkv.server.reply import Reply
 from raftkv.server.state.mvcc import Event, MvccStore
 from raftkv.server.state.mvcc.events import EventSelector
 from raftkv.server.threshold import Threshold

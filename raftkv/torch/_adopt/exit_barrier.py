@@ -7,8 +7,8 @@ from typing import Any
 
 from torch.distributed import TCPStore
 
+from raftkv._runtime.log_line import log_line
 from raftkv.client import Client, Participant
-from raftkv.log_line import log_line
 
 FINISHED = "raftkv/adopt/finished/"
 """With the round's token, because the store of c10d outlasts a round."""

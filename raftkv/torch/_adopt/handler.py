@@ -29,23 +29,20 @@ from torch.distributed.elastic.rendezvous import (
 )
 
 from raftkv._adoption import ADOPT
-from raftkv._stops.reaper import Reaper, ReaperOptions
+from raftkv._runtime.log_line import log_line
 from raftkv.client import Client, Round
 from raftkv.client.environment import Access, secret_files
 from raftkv.client.jobs.admission import SCHEDULER_JOB
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.attempts import SUBMISSION, process_identity
 from raftkv.client.jobs.participant import DEFAULT_TTL_S, Participant, channel_of
+from raftkv.client.jobs.stops.reaper import Reaper, ReaperOptions
 from raftkv.client.jobs.worker import ADOPTING_AGENT, JOB_NAMING, adopted_environment
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.client.transport.endpoint import parse_endpoint
 from raftkv.embed.secret import SECRET
 from raftkv.errors import ClientClosedError, ConfigError, JobClosedError, RaftKVError, RoundOverError
-from raftkv.job_account import printable
-from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
-from raftkv.round_end.compat import end_of
-from raftkv.round_end.record import FAILURES
 from raftkv.torch._adopt.exit_barrier import outcome_or_barrier
 from raftkv.torch._adopt.handshake import POLL_S, Adoption, Declined, Handshake, serve_store
 from raftkv.torch._adopt.launch import Launch
@@ -59,6 +56,9 @@ from raftkv.torch._launch.ranks import ExchangeStore
 from raftkv.torch._launch.stop_events import CLOSED_BY_AGENT, StopEvents
 from raftkv.torch._libraries import TORCH
 from raftkv.torch.store import Store
+from raftkv.training.job_account import printable
+from raftkv.training.round_end.compat import end_of
+from raftkv.training.round_end.record import FAILURES
 
 STORE_ADDRESS = "raftkv/adopt/store"
 AGENTS = "/raftkv/adopt/agents/"

@@ -29,14 +29,14 @@ from torch.distributed import DistError, TCPStore
 from torch.distributed.elastic.rendezvous import RendezvousConnectionError, RendezvousTimeoutError, dynamic_rendezvous, utils
 
 from raftkv._adoption import ADOPT
+from raftkv._runtime.clock import SystemClock
+from raftkv._runtime.log_line import log_line
 from raftkv.client import Client
 from raftkv.client.environment import Access
 from raftkv.client.jobs.waiting import FIRST_S
 from raftkv.client.loop_thread import run_on_loop
-from raftkv.clock import SystemClock
 from raftkv.embed.secret import SECRET
 from raftkv.errors import RaftKVError
-from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.torch._adopt.launch import Launch
 from raftkv.torch._adopt.master import REACH_S, Offer, reach_member, start_member

@@ -11,12 +11,12 @@ from torch.distributed.elastic.rendezvous import RendezvousParameters
 from torch.distributed.elastic.rendezvous.utils import parse_rendezvous_endpoint
 
 from raftkv._adoption import ADOPT
+from raftkv._runtime.setting_text import clean_text
 from raftkv.client.jobs.options import ADOPT_OPTIONS, EMBED_OPTIONS, OPTIONS, Options
 from raftkv.client.jobs.settings import job_settings
 from raftkv.client.jobs.signals import parse_signals
 from raftkv.errors import ConfigError
 from raftkv.preflight import parse_checks
-from raftkv.setting_text import clean_text
 from raftkv.torch._launch.rdzv_conf import BY_TORCH, CLOSE_MATCH, IGNORED_C10D_OPTIONS, TORCHS_TIMEOUT, check_fatal_codes
 
 C10D_PORT = 29400

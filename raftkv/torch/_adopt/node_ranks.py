@@ -8,13 +8,13 @@ Commands of different ranks are not compared, because a script may get its node 
 
 import asyncio
 
+from raftkv._runtime.log_line import log_line
 from raftkv.client import Client, Get, Put, Version
 from raftkv.client.jobs.admission import POLL_S
 from raftkv.client.jobs.channel import Gate
 from raftkv.errors import ConfigError
-from raftkv.job_account import printable
-from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
+from raftkv.training.job_account import printable
 
 RANKS = "/raftkv/adopt/ranks/"
 

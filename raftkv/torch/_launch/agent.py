@@ -33,22 +33,22 @@ from torch.distributed.elastic.agent.server.api import RunResult, WorkerState
 from torch.distributed.elastic.multiprocessing.api import SignalException, _terminate_process_handler
 from torch.distributed.elastic.multiprocessing.errors import ProcessFailure
 
+from raftkv._runtime.clock import SystemClock, unix_time
+from raftkv._runtime.log_line import log_line
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.participant import channel_of
 from raftkv.client.jobs.preemption import SHUTDOWN_TIMEOUT
 from raftkv.client.loop_thread import run_on_loop
-from raftkv.clock import SystemClock, unix_time
 from raftkv.errors import RaftKVError
-from raftkv.job_account import printable
-from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.preloaded.server import worker_behind
-from raftkv.round_end.compat import end_of
 from raftkv.torch._launch.diagnosis import Diagnosis
 from raftkv.torch._launch.failures import POLL_S, WorkerFailure
 from raftkv.torch._launch.kept_workers import KeptWorkers
 from raftkv.torch._launch.signals import NoticeSignals, signals_deferred
 from raftkv.torch._launch.stops import Stops, terminate
+from raftkv.training.job_account import printable
+from raftkv.training.round_end.compat import end_of
 
 REPORT_S = 30
 """How long an agent tries to report an event. If it ends after that, its lease expires."""

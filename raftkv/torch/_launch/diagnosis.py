@@ -6,6 +6,7 @@ import socket
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
+from raftkv._runtime.log_line import log_line
 from raftkv.client import Client
 from raftkv.client.jobs.links import LinkTester, workers_address
 from raftkv.client.jobs.live_stacks import answer_requests
@@ -13,18 +14,17 @@ from raftkv.client.jobs.options import Options
 from raftkv.client.jobs.participant import Participant, channel_of
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.errors import RaftKVError
-from raftkv.job_account import conclusion, first_cause, line_of, loopback_names, printable, why_failed
-from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import End, Evidence
 from raftkv.preloaded.server import worker_behind
-from raftkv.round_end.compat import end_of
 from raftkv.torch._launch.failures import WorkerDiagnosis, WorkerFailure
 from raftkv.torch._launch.launcher import under_torchrun
 from raftkv.torch._launch.listeners import listening_hosts
 from raftkv.torch._launch.processes import answer
 from raftkv.torch._launch.rdzv_conf import label
 from raftkv.torch._launch.readings import CollectiveReader
+from raftkv.training.job_account import conclusion, first_cause, line_of, loopback_names, printable, why_failed
+from raftkv.training.round_end.compat import end_of
 
 RESOLVE_S = 1.0
 CAUSE_S = 5.0

@@ -16,6 +16,7 @@ from torch.distributed.elastic.rendezvous import (
 )
 
 from raftkv import errors
+from raftkv._runtime.log_line import log_line
 from raftkv.client.jobs.config import PREFIX
 from raftkv.client.jobs.options import Options
 from raftkv.errors import (
@@ -25,12 +26,11 @@ from raftkv.errors import (
     NodeUnfitError,
     RaftKVError,
 )
-from raftkv.job_account import RERUN_ADVICE
-from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.torch._launch.failures import WorkerFailure
 from raftkv.torch._launch.launcher import under_torchrun, without_traceback
 from raftkv.torch._launch.outcome_file import OutcomeFile
+from raftkv.training.job_account import RERUN_ADVICE
 
 
 class Outcome(Enum):

@@ -14,13 +14,13 @@ from typing import NamedTuple
 
 from torch.distributed.elastic.multiprocessing.errors import ProcessFailure
 
+from raftkv._runtime.clock import unix_time
 from raftkv.client.jobs.observers import Observation, Observers, Raised
-from raftkv.clock import unix_time
-from raftkv.job_account import printable
-from raftkv.observer.sitecustomize import STACK, shortened
 from raftkv.pb.rendezvous import Evidence, Failure
-from raftkv.round_end.compat import CONNECTION_ERROR, HANDLING
-from raftkv.round_end.record import error_identity
+from raftkv.training.job_account import printable
+from raftkv.training.observer.sitecustomize import STACK, shortened
+from raftkv.training.round_end.compat import CONNECTION_ERROR, HANDLING
+from raftkv.training.round_end.record import error_identity
 
 POLL_S = 0.1
 """A process that leaves no record has ended up to so much earlier than its agent noticed."""

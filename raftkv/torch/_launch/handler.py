@@ -32,6 +32,8 @@ from torch.distributed.elastic.rendezvous import (
 )
 
 from raftkv import errors
+from raftkv._runtime.clock import SystemClock, unix_time
+from raftkv._runtime.log_line import log_line
 from raftkv.client import Client, Round
 from raftkv.client.environment import Access
 from raftkv.client.jobs import settings
@@ -41,17 +43,13 @@ from raftkv.client.jobs.options import Options
 from raftkv.client.jobs.outbox import FINISH_TIMEOUT
 from raftkv.client.jobs.participant import Participant, channel_of
 from raftkv.client.loop_thread import run_on_loop
-from raftkv.clock import SystemClock, unix_time
 from raftkv.errors import (
     ConfigError,
     JobClosedError,
     PreemptedError,
     RaftKVError,
 )
-from raftkv.job_account import has_run_nothing, printable
-from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
-from raftkv.round_end.compat import end_of
 from raftkv.torch._launch.agent import REPORT_S, AgentHooks, State
 from raftkv.torch._launch.diagnosis import Diagnosis
 from raftkv.torch._launch.exits import Exits, Outcome, translated
@@ -64,6 +62,8 @@ from raftkv.torch._launch.signals import NoticeSignals
 from raftkv.torch._launch.stop_events import DEPARTURES, StopEvents
 from raftkv.torch._launch.stops import Stops
 from raftkv.torch.store import Store
+from raftkv.training.job_account import has_run_nothing, printable
+from raftkv.training.round_end.compat import end_of
 
 BACKEND = "raftkv"
 CLOCK = SystemClock()

@@ -14,10 +14,10 @@ from typing import Any
 
 from torch.distributed.elastic.multiprocessing import api as processes
 
+from raftkv._runtime.clock import SystemClock
 from raftkv.client.jobs.observers import Observers
-from raftkv.clock import SystemClock
-from raftkv.observer import sitecustomize as observer
 from raftkv.torch._launch.agent_link import END, WORLD, WorkerLinks
+from raftkv.training.observer import sitecustomize as observer
 
 CLOCK = SystemClock()
 

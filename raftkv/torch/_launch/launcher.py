@@ -13,7 +13,7 @@ from typing import Any
 import torch
 from torch.distributed.elastic.agent.server.api import SimpleElasticAgent
 
-from raftkv.log_line import log_line
+from raftkv._runtime.log_line import log_line
 from raftkv.torch._launch.identity import Program, program_from
 
 TORCHRUN = str(Path(torch.__file__).with_name("distributed") / "run.py")

@@ -4,7 +4,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from raftkv.log_line import log_line
+from raftkv._runtime.log_line import log_line
 from raftkv.pb import rendezvous as pb
 
 

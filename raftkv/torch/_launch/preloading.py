@@ -26,17 +26,17 @@ from pathlib import Path
 
 from torch.distributed.elastic.agent.server.api import SimpleElasticAgent
 
+from raftkv._runtime.clock import SystemClock
+from raftkv._runtime.log_line import log_line
 from raftkv.client import Client
 from raftkv.client.jobs.participant import Participant
 from raftkv.client.jobs.worker import JOB_NAMING
-from raftkv.clock import SystemClock
-from raftkv.log_line import log_line
-from raftkv.observer import sitecustomize as observer
 from raftkv.preloaded.server import PreloadedServer
 from raftkv.preloaded.trial import Trial
 from raftkv.torch._launch.identity import program_of
 from raftkv.torch._launch.launcher import calling_agent
 from raftkv.torch._launch.preload_findings import SAME, Finding, JobFindings
+from raftkv.training.observer import sitecustomize as observer
 
 PROXY = ("-m", "raftkv.preloaded")
 BEFORE_PROXY = (

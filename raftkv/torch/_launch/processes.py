@@ -11,11 +11,11 @@ from raftkv.client.jobs.live_stacks import MAX_SAMPLING_S
 from raftkv.client.jobs.observers import Observation
 from raftkv.client.jobs.samples import Samples
 from raftkv.client.jobs.tracks import Track
-from raftkv.observer.sitecustomize import STACK, THREADS
 from raftkv.pb.rendezvous import Stack, StacksRequest, WorkerProcess, WorkerReading
 from raftkv.preloaded.server import worker_behind
-from raftkv.round_end.record import activity_text
 from raftkv.torch._launch.failures import SEARCH_S, WorkerDiagnosis, described
+from raftkv.training.observer.sitecustomize import STACK, THREADS
+from raftkv.training.round_end.record import activity_text
 
 MAX_CHILDREN = 32
 SAMPLE_S = 0.05

@@ -7,13 +7,13 @@ from typing import Any
 
 from torch.distributed.elastic.rendezvous import RendezvousParameters
 
+from raftkv._runtime.log_line import log_line
 from raftkv.client.environment import Access, access_from, split_user, tls_from
 from raftkv.client.jobs import settings
 from raftkv.client.jobs.options import JOB_OPTIONS, NODE_OPTIONS, OPTIONS, TORCHRUN_OPTIONS, Options
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.embed.member import free_ports
 from raftkv.errors import ConfigError
-from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 
 TORCHRUNS_DEFAULT = "none"

@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from raftkv.client import Round
 from raftkv.pb import rendezvous as pb
-from raftkv.round_end.compat import end_of
-from raftkv.round_end.record import FAILURES, LOSSES
+from raftkv.training.round_end.compat import end_of
+from raftkv.training.round_end.record import FAILURES, LOSSES
 
 GRACE_S = 30.0
 """Longer than c10d needs to notice a lost node."""

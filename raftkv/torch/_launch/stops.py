@@ -19,15 +19,15 @@ from typing import Any
 
 from torch.distributed.elastic.multiprocessing.api import SignalException
 
-from raftkv._stops.keys import StopKeys, Stopping
-from raftkv._stops.open_files import CLOCK, WRITE_PAUSE_S, Running, wait_for_exit
-from raftkv._stops.waits import POLL_S, STILL_S, Waits
+from raftkv._runtime.log_line import log_line
 from raftkv.client import Client, Round
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.participant import channel_of
+from raftkv.client.jobs.stops.keys import StopKeys, Stopping
+from raftkv.client.jobs.stops.open_files import CLOCK, WRITE_PAUSE_S, Running, wait_for_exit
+from raftkv.client.jobs.stops.waits import POLL_S, STILL_S, Waits
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.errors import LeaseNotFoundError, RaftKVError
-from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.torch._launch.failures import WorkerDiagnosis
 from raftkv.torch._launch.signals import signals_deferred

@@ -19,12 +19,12 @@ import torch.distributed as dist
 from torch.distributed.checkpoint import CheckpointException
 from xxhash import xxh32_intdigest
 
+from raftkv._runtime.log_line import log_line
 from raftkv.client.environment import access_from
 from raftkv.client.jobs.address import is_local_only
 from raftkv.client.jobs.links import workers_address
 from raftkv.client.jobs.worker import NODE_ADDRESS, adopted_member
 from raftkv.errors import ConfigError, RoundOverError
-from raftkv.log_line import log_line
 from raftkv.torch._loop.torch_private import check_for_votes, copy_default_timeout, end_without_deadlock, gloo_listening_at
 
 MAX_GLOO_WORKERS = 128

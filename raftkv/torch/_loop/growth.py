@@ -13,8 +13,8 @@ from contextlib import suppress
 from dataclasses import replace
 from types import TracebackType
 
+from raftkv._runtime.log_line import log_line
 from raftkv.client.jobs.worker import SIZE_TRIALS
-from raftkv.log_line import log_line
 from raftkv.torch._loop.agreement import is_peer_failure, world_size
 from raftkv.torch._loop.program import Program
 from raftkv.training import manifest

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from raftkv import __version__
+from raftkv._runtime.log_line import log_line
 from raftkv.client import BlockingClient, Put, Version
 from raftkv.client.jobs import discards
 from raftkv.client.jobs.attempts import parent_process, process_identity, slurm_attempt
@@ -22,15 +23,14 @@ from raftkv.client.jobs.config import PREFIX
 from raftkv.client.jobs.worker import ADOPTING_AGENT, JOB, TOKEN, Place, adopted_member, place_from
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.errors import ConfigError, JobNotFoundError, RaftKVError
-from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
-from raftkv.round_end.compat import end_of
 from raftkv.torch._loop.agreement import from_first_worker, world_rank
 from raftkv.training import storage
 from raftkv.training.fence import Claim, Fence, ManifestFence
 from raftkv.training.late_files import Wait
 from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress, World
 from raftkv.training.resume import Record
+from raftkv.training.round_end.compat import end_of
 
 EXIT_WAIT_S = 30.0
 """For announcements that are outstanding when the process ends. Their checkpoints are found without them."""

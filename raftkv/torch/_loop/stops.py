@@ -14,11 +14,11 @@ from typing import Any, Self
 
 import torch.distributed as dist
 
+from raftkv._runtime.clock import SystemClock
+from raftkv._runtime.setting_text import duration_s
 from raftkv.client.jobs.blocking import BlockingPreemption
 from raftkv.client.jobs.preemption import SHUTDOWN_TIMEOUT
-from raftkv.clock import SystemClock
 from raftkv.errors import ConfigError
-from raftkv.setting_text import duration_s
 from raftkv.torch._loop.agreement import any_worker, world_size
 from raftkv.torch._loop.program import Program, log
 

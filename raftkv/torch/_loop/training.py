@@ -17,10 +17,10 @@ from typing import Any, NoReturn
 
 from torch.optim import Optimizer
 
+from raftkv._runtime.log_line import log_line
 from raftkv.client import BlockingClient
 from raftkv.client.jobs.attempts import AgentStart
 from raftkv.errors import ConfigError, UnequalBatchesError
-from raftkv.log_line import log_line
 from raftkv.torch._loop.agreement import (
     any_worker,
     from_all_workers,

@@ -19,10 +19,10 @@ from torch import Tensor
 from torch.nn import Module
 from torch.optim import Optimizer
 
+from raftkv._runtime.log_line import log_line
 from raftkv.client.jobs.blocking import BlockingHandover
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import RaftKVError, RoundOverError
-from raftkv.log_line import log_line
 from raftkv.torch._loop.agreement import world_rank, world_size
 from raftkv.torch._loop.devices import device_selector
 from raftkv.torch._loop.digests import verify

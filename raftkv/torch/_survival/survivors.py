@@ -20,9 +20,9 @@ from dataclasses import replace
 from types import TracebackType
 from typing import Any
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
+from raftkv._runtime.log_line import log_line
 from raftkv.errors import ConfigError, RaftKVError
-from raftkv.log_line import log_line
 from raftkv.torch._loop.agreement import is_peer_failure
 from raftkv.torch._loop.devices import device_selector
 from raftkv.torch._loop.program import log

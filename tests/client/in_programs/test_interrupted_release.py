@@ -10,9 +10,9 @@ from itertools import count
 
 import pytest
 
+from raftkv._runtime.clock import unix_time
 from raftkv.client import threads
 from raftkv.client.loop_thread import loop_thread
-from raftkv.clock import unix_time
 from raftkv.errors import HeldAlreadyError
 from tests.client.interruption import Interruption, TimeLimit
 from tests.client.programs import run

@@ -8,8 +8,8 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
+from raftkv._runtime.clock import SystemClock
 from raftkv.client import BlockingClient
-from raftkv.clock import SystemClock
 from raftkv.testing import Cluster
 from raftkv.testing.ports import Ports
 from raftkv_chaos.rigs.etcd import ETCD

@@ -9,9 +9,9 @@ import pytest
 
 from raftkv.errors import RequestTimeoutError
 from raftkv.pb.rpc import CORRUPT, NOSPACE
-from raftkv.reply import Reply
 from raftkv.server.gateway.health import HealthPages
 from raftkv.server.metrics.health import HealthCounts
+from raftkv.server.reply import Reply
 from tests.server.gateway.running import Running, StartGateway
 
 OK = '{"health":"true","reason":""}'

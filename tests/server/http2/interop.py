@@ -11,8 +11,8 @@ from pathlib import Path
 
 import uvloop
 
+from raftkv._net.wire import frame_message
 from raftkv.pb.rpc import PutRequest
-from raftkv.wire import frame_message
 from tests.server.http2.echo import SERVICE, Echo
 from tests.server.http2.running import LOOPBACK, Running
 

@@ -6,9 +6,9 @@ import random
 
 import pytest
 
+from raftkv._net.wire import frame_message
 from raftkv.pb.rpc import PutRequest
 from raftkv.server.http2 import frames
-from raftkv.wire import frame_message
 from tests.campaigns import campaign
 from tests.server.http2.echo import SERVICE, Echo
 from tests.server.http2.test_protocol import Connected

@@ -8,12 +8,12 @@ from typing import Any
 import grpc
 import pytest
 
+from raftkv._net.wire import frame_message
 from raftkv.errors import Code
 from raftkv.pb.rpc import PutRequest
 from raftkv.server.http2 import Hooks
 from raftkv.server.http2.frames import ErrorCode
 from raftkv.server.rpc.method import RpcMethod
-from raftkv.wire import frame_message
 from tests.server.http2.echo import SERVICE
 from tests.server.http2.raw import RawClient, request_headers
 from tests.server.http2.running import SECONDS, StartServer

@@ -2,11 +2,11 @@
 
 import pytest
 
+from raftkv._net.wire import frame_message
 from raftkv.pb.rpc import PutRequest
 from raftkv.server.http2 import frames
 from raftkv.server.http2.frames import ErrorCode, SettingId
 from raftkv.server.http2.options import ServerOptions
-from raftkv.wire import frame_message
 from tests.growth import assert_linear
 from tests.server.http2.raw import RawClient, request_headers
 from tests.server.http2.test_overload import BODY, load_of, until

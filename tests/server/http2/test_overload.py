@@ -9,12 +9,12 @@ from typing import Any, Self
 import hpack
 import pytest
 
+from raftkv._net.wire import frame_message, frame_prefix
 from raftkv.errors import Code
 from raftkv.pb.rpc import PutRequest
 from raftkv.server.http2 import frames
 from raftkv.server.http2.limits import ServerLoad
 from raftkv.server.http2.protocol import MAX_UNSENT_BYTES
-from raftkv.wire import frame_message, frame_prefix
 from tests.server.http2.echo import SERVICE
 from tests.server.http2.raw import RawClient, request_headers
 from tests.server.http2.running import LOOPBACK, SECONDS, Running, StartServer

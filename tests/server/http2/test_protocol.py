@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
+from raftkv._net.wire import frame_message
 from raftkv.pb.rpc import PutRequest
 from raftkv.server.http2 import Hooks, ServerOptions, frames
 from raftkv.server.http2.connection import BDP_PING
 from raftkv.server.http2.protocol import GrpcProtocol
 from raftkv.server.http2.server_context import ServerContext
 from raftkv.server.rpc.method import Kind, RpcMethod
-from raftkv.wire import frame_message
 from tests.server.http2.echo import SERVICE, Echo
 from tests.server.http2.wire import REQUEST, Frame, block, data, headers, parse
 

@@ -10,11 +10,11 @@ import pytest
 from aiohttp import ClientSession, TCPConnector, web
 from structlog.testing import capture_logs
 
+from raftkv._cluster.tls import ServerTLS, TLSSettings
+from raftkv._net.wire import frame_message
 from raftkv.errors import Code, ConfigError
 from raftkv.pb.rpc import PutRequest
 from raftkv.server.http2 import GrpcServer, ServerOptions, frames
-from raftkv.tls import ServerTLS, TLSSettings
-from raftkv.wire import frame_message
 from tests.harness.certificates import trusting
 from tests.server.http2.echo import SERVICE, Echo
 from tests.server.http2.raw import RawClient, request_headers

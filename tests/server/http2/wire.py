@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv.server.http2 import frames, hpack
 from raftkv.server.http2.connection import ServerConnection
 from raftkv.server.http2.frames import ErrorCode

@@ -4,7 +4,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-from raftkv.clock import unix_time
+from raftkv._runtime.clock import unix_time
 from raftkv.pb import rpc
 from raftkv.server.metrics.certificates import Certificates
 from raftkv.server.metrics.health import HealthCounts

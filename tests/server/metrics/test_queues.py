@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 from prometheus_client import generate_latest
 
-from raftkv.reply import Reply
 from raftkv.server.metrics.node import _WithoutNames
 from raftkv.server.metrics.queues import MAX_QUEUES_SHOWN, QueueDepths, search
+from raftkv.server.reply import Reply
 from raftkv.server.state.mvcc.index import LiveKeyIndex
 from raftkv.server.state.mvcc.sliced_work import finish
 

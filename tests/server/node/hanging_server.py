@@ -6,9 +6,9 @@ import os
 import socket
 import sys
 
-from raftkv import dns
+from raftkv._net import dns
+from raftkv.server.node.logs import LogOutputs
 from raftkv.server.storage.thread import StorageThread
-from raftkv.telemetry import LogOutputs
 from raftkv_cli.main import run
 
 BEGUN = b"the hang has begun\n"

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import ServerConfig
+from raftkv._cluster.config import ServerConfig
 from raftkv.errors import ConfigError
 from raftkv.pb import rpc
 from raftkv.server.node.addresses import check_peer_urls, listening_urls, own_address, with_reachable_urls

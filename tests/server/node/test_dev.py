@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.errors import ConfigError
 from raftkv.pb import rpc
 from raftkv.testing.ports import Ports

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.config import parse_url
+from raftkv._cluster.config import parse_url
 from raftkv.errors import ConfigError
 from raftkv.server.node.addresses import listening_urls
 from tests.campaigns import campaign

@@ -7,8 +7,8 @@ from urllib.request import urlopen
 
 import pytest
 
+from raftkv._cluster.config import ServerConfig
 from raftkv.client.request import Get, Put
-from raftkv.config import ServerConfig
 from raftkv.errors import AppliedResponseTooLargeError, ResponseTooLargeError
 from raftkv.server.node import component_settings
 from raftkv.testing import Cluster

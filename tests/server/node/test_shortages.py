@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv._runtime.clock import SystemClock
 from raftkv.client import BlockingClient
-from raftkv.clock import SystemClock
 from raftkv.errors import RaftKVError
 from tests.campaigns import campaign
 from tests.harness.raftkv import RaftkvCluster

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv import dns
+from raftkv._net import dns
 from raftkv.server.node.removal import INSTANCE
 from tests.harness.raftkv import RaftkvCluster
 from tests.server.node.hanging_server import BEGUN

@@ -11,8 +11,8 @@ from pathlib import Path
 import psutil
 import pytest
 
+from raftkv._runtime.clock import SystemClock
 from raftkv.client import BlockingClient
-from raftkv.clock import SystemClock
 from raftkv.embed.process import Process
 from raftkv.pb import rpc
 from raftkv.server.node.lone_member import MARK

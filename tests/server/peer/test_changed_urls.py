@@ -7,11 +7,11 @@ import pytest
 from structlog.testing import capture_logs
 
 from raftkv import __version__
+from raftkv._cluster.tls import ClientTLS, ServerTLS, TLSSettings
 from raftkv.pb import rpc
 from raftkv.server.peer.greeting import LocalNode
 from raftkv.server.peer.tcp import TcpTransport
 from raftkv.server.raft.messages import Heartbeat
-from raftkv.tls import ClientTLS, ServerTLS, TLSSettings
 from tests.harness.certificates import Authority
 from tests.harness.preloaded import PreloadedProcess
 from tests.harness.raftkv import RaftkvCluster

@@ -4,7 +4,7 @@ import weakref
 
 import pytest
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv.errors import (
     NotLeaderError,
     PeerUnreachableError,
@@ -14,10 +14,10 @@ from raftkv.errors import (
     TooManyRequestsError,
     UnimplementedError,
 )
-from raftkv.reply import Reply
 from raftkv.server.peer import rpc as asks_module
 from raftkv.server.peer.codec import decode, encode
 from raftkv.server.peer.rpc import PeerRequest, PeerResponse, PeerRpc
+from raftkv.server.reply import Reply
 
 KIND = 7
 

@@ -1,6 +1,6 @@
 """Automatic compaction: what is kept, and for how long."""
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv.server.replica.auto_compaction import PeriodicCompactor, RevisionCompactor
 
 

@@ -8,9 +8,9 @@ import pytest
 
 from raftkv.errors import CorruptClusterError, StoppedError, StorageError
 from raftkv.pb import rpc
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.corruption import UNKNOWN_MEMBER, CorruptionChecker, find_corrupt_members
+from raftkv.server.reply import Reply
 from raftkv.server.state.command import COMPACT, LEASE_GRANT, body
 from raftkv.server.state.mvcc.hashing import KeyValueHash
 from raftkv.server.state.table_hashes import HASHED_TABLES

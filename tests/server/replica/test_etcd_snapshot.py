@@ -6,10 +6,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.bbolt import Database
 from raftkv.pb.command import Command
 from raftkv.pb.rpc import CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest
 from raftkv.server.raft.messages import Entry, EntryKind
+from raftkv.server.replica.backup.bbolt import Database
 from raftkv.server.replica.backup.etcd_import import EtcdImport
 from raftkv.server.replica.backup.etcd_snapshot import etcd_snapshot_blobs
 from raftkv.server.state.machine import StateMachine

@@ -2,11 +2,11 @@
 
 import pytest
 
+from raftkv._net.wire import bytes_field
 from raftkv.pb import rpc
 from raftkv.pb.command import ChangeMember, Command
 from raftkv.server.raft.messages import EntryKind, Propose
 from raftkv.server.state.command import CHANGE_MEMBER, PUT, body
-from raftkv.wire import bytes_field
 from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode, simulate
 
 NORMAL, MEMBERSHIP = EntryKind.NORMAL, EntryKind.MEMBERSHIP

@@ -1,8 +1,8 @@
 """Questions to the leader under virtual time: wherever it is, and while it moves."""
 
 from raftkv.errors import LeaderFailureTimeoutError, NotLeaderError, RequestTimeoutError, TooManyRequestsError
-from raftkv.reply import Reply
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv_chaos.rigs.replicas import ReplicaCluster, simulate
 
 KIND = 900

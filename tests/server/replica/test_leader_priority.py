@@ -6,7 +6,7 @@ from itertools import pairwise
 import pytest
 from structlog.testing import capture_logs
 
-from raftkv.config import ServerConfig
+from raftkv._cluster.config import ServerConfig
 from raftkv.errors import ConfigError
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.raft.messages import Append, TimeoutNow

@@ -4,9 +4,9 @@ import pytest
 from google.protobuf.message import DecodeError
 
 from raftkv.errors import LeaseNotFoundError, NoLeaderError, RequestError, TooManyRequestsError, UnavailableError
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.leader_request_batcher import BatchSettings, LeaderRequestBatcher
+from raftkv.server.reply import Reply
 
 MAX_BATCH, MAX_WAITING = 3, 5
 

@@ -1,7 +1,7 @@
 import asyncio
 from types import SimpleNamespace
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.errors import StorageError
 from raftkv.server.replica.leader.leader_task import LeaderTask
 

@@ -8,9 +8,9 @@ import pytest
 from raftkv.errors import LeaderFailureTimeoutError, RequestError, RequestTimeoutError
 from raftkv.pb import rpc
 from raftkv.pb.command import ExpireLeases
-from raftkv.reply import Reply
 from raftkv.server.replica.leader.primary_lessor import pack_renewal, unpack_ids
 from raftkv.server.replica.renewals import BoundStream
+from raftkv.server.reply import Reply
 from raftkv.server.state.command import ALARM, EXPIRE_LEASES, LEASE_GRANT, LEASE_REVOKE, body
 from raftkv_chaos.rigs.leases import ELECTION_S, Leases
 from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode, simulate, until

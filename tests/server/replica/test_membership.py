@@ -22,10 +22,10 @@ from raftkv.errors import (
 )
 from raftkv.pb.command import ChangeMember
 from raftkv.pb.rpc import Member
-from raftkv.reply import Reply
 from raftkv.server.raft.membership import encode_change
 from raftkv.server.raft.messages import ChangeKind, EntryKind, Membership, MembershipChange
 from raftkv.server.replica.bootstrap import force_new_cluster
+from raftkv.server.reply import Reply
 from raftkv.server.state.command import CHANGE_MEMBER, body
 from raftkv.server.storage.identity import Identity
 from raftkv_chaos.rigs.replicas import CLUSTER, ReplicaCluster, ReplicaNode, insist, simulate, until

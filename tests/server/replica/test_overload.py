@@ -8,13 +8,13 @@ import pytest
 from raftkv.errors import TooManyRequestsError
 from raftkv.pb import rpc
 from raftkv.pb.command import Command
-from raftkv.reply import Reply
 from raftkv.server.raft.messages import Entry, EntryKind
 from raftkv.server.replica.applier import Applier
 from raftkv.server.replica.components import ReplicaSettings
 from raftkv.server.replica.metrics import ReplicaMetrics
 from raftkv.server.replica.proposals import Proposals
 from raftkv.server.replica.request_tracer import RequestTracer
+from raftkv.server.reply import Reply
 from raftkv.server.state import StateMachine
 from raftkv.server.state.mvcc import finish
 from raftkv.server.storage.memory import MemoryEngine

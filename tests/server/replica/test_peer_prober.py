@@ -1,6 +1,6 @@
 from functools import partial
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv.server.replica.peer_prober import PeerProber
 from raftkv_chaos.rigs.replicas import ReplicaCluster, simulate, until
 

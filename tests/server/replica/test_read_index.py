@@ -3,8 +3,8 @@
 import pytest
 
 from raftkv.errors import RequestTimeoutError, StoppedError, TooManyRequestsError
-from raftkv.reply import Reply
 from raftkv.server.replica.read_index import MAX_ROUNDS, RETRY_S, ReadIndexWaiters
+from raftkv.server.reply import Reply
 
 
 class Reader:

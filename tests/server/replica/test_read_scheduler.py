@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv.errors import CompactedError, StoppedError, StorageError, TooManyRequestsError
-from raftkv.reply import Reply
 from raftkv.server.replica.read_scheduler import MAX_IN_PROGRESS, MAX_WAITING, TURN_SHARE_S, ReadScheduler
+from raftkv.server.reply import Reply
 
 
 class SlowClock:

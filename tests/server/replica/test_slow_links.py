@@ -7,7 +7,7 @@ from statistics import mean
 
 import pytest
 
-from raftkv.config import ServerConfig
+from raftkv._cluster.config import ServerConfig
 from raftkv.errors import TooManyRequestsError
 from raftkv.pb.torchft import QuorumMember
 from raftkv.server.node.component_settings import raft_config

@@ -9,10 +9,10 @@ from raftkv.errors import InvalidArgumentError, RequestTooLargeError
 from raftkv.pb import rpc
 from raftkv.pb.command import ChangeMember
 from raftkv.pb.update import Change, UpdateRequest
-from raftkv.reply import Reply
 from raftkv.server.peer.framing import MAX_FRAME_BYTES
 from raftkv.server.replica.backend_quota import BackendQuota
 from raftkv.server.replica.backup.restore import RestoredMember, restore_file
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.kv import Limits
 from raftkv.server.rpc.method import Call
 from raftkv.server.rpc.updates import UpdatesService, check_update

@@ -7,8 +7,8 @@ import urllib.request
 
 import pytest
 
+from raftkv._runtime.clock import SystemClock
 from raftkv.client import BlockingClient
-from raftkv.clock import SystemClock
 from raftkv.embed.process import Process
 from raftkv.pb import rendezvous as pb
 from raftkv.pb import rpc

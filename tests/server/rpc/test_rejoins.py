@@ -8,8 +8,8 @@ import pytest
 from raftkv.errors import TooManyRequestsError
 from raftkv.pb import rendezvous as pb
 from raftkv.pb import rpc
-from raftkv.reply import Reply
 from raftkv.server.replica.backend_quota import BackendQuota
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.method import Call
 from raftkv.server.rpc.rendezvous import RendezvousService

@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv.server.storage.engine import Table
 from raftkv.server.storage.memory import MemoryEngine
 from raftkv.server.storage.rocks import RocksEngine

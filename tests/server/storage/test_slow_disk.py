@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv.embed.process import Process
 from raftkv.pb import rpc
 from raftkv.server.storage.engine import Table

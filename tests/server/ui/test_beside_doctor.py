@@ -5,7 +5,7 @@ import json
 import re
 from urllib.request import ProxyHandler, build_opener
 
-from raftkv.health_rules import bucket_p99
+from raftkv._cluster.health_rules import bucket_p99
 from raftkv.server.ui import findings
 from raftkv_cli.inspection import cluster_checks, member_checks
 from tests.harness.preloaded import run_raftkv

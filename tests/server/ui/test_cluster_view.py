@@ -4,12 +4,12 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any, cast
 
-from raftkv.reply import Reply
 from raftkv.server.metrics.certificates import Certificates
 from raftkv.server.metrics.sources import Sources
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.metrics import Histogram
 from raftkv.server.replica.peer_prober import PeerProber
+from raftkv.server.reply import Reply
 from raftkv.server.ui.activity import charts
 from raftkv.server.ui.cluster import RESPONSE_TIMEOUT_S, SILENT_S, ClusterView
 from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode, simulate

@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator, Sequence
 from typing import Any
 
 from raftkv.pb import rpc
-from raftkv.reply import Reply
+from raftkv.server.reply import Reply
 from raftkv.server.state.mvcc import Event
 from raftkv.server.watch import Hub, HubDependencies, WatchStream
 from raftkv_chaos.rigs.requests import new_store, written

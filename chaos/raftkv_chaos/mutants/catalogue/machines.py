@@ -3,7 +3,7 @@
 from raftkv_chaos.mutants.mutant import Edit, Impossible, Mutant, OneEdit
 
 MACHINES = ("machines", "sim")
-MEMBERSHIP = "raftkv.membership"
+MEMBERSHIP = "raftkv._cluster.membership"
 
 _one = OneEdit(MACHINES)
 _decision = OneEdit(("members",))
@@ -50,7 +50,7 @@ MUTANTS = (
     _one(
         "M4",
         "a log line that cannot be written ends the node (found in raftkv)",
-        "raftkv.telemetry",
+        "raftkv.server.node.logs",
         "_write_or_drop",
         "except OSError:",
         "except BlockingIOError:",

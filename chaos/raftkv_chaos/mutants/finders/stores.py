@@ -9,7 +9,7 @@ import asyncio
 import random
 from typing import Any, cast
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv.server.raft import Config, Persist
 from raftkv.server.raft.messages import InstallSnapshot, Membership
 from raftkv.server.replica.metrics import ReplicaMetrics

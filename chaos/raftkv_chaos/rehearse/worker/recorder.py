@@ -15,9 +15,9 @@ from typing import NoReturn
 from torch.optim import Optimizer
 from torch.optim.lr_scheduler import LRScheduler
 
+from raftkv._runtime.clock import unix_time
 from raftkv.client.jobs.preemption import Preemption
 from raftkv.client.jobs.worker import ROUND
-from raftkv.clock import unix_time
 from raftkv.torch._loop.positions import readers_in
 from raftkv.torch._loop.state import holders_of, parts_of
 from raftkv_chaos.rehearse.trace import RELEASE, Event, Fault, Feature, Kind, Plan, Sketch, Update

@@ -8,8 +8,8 @@ import asyncio
 from contextlib import suppress
 from random import Random
 
-from raftkv.config import ServerConfig
-from raftkv.membership import STRAGGLER_S, majority
+from raftkv._cluster.config import ServerConfig
+from raftkv._cluster.membership import STRAGGLER_S, majority
 from raftkv.server.node.identity import load_or_create_identity
 from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.cluster import SimCluster

@@ -10,9 +10,9 @@ from random import Random
 from typing import Any
 
 from raftkv.errors import RequestError
-from raftkv.reply import Reply
 from raftkv.server.replica.renewals import Renewals
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.state.command import ALARM, body
 from raftkv_chaos.faults import PacketFaults
 from raftkv_chaos.sim.checks.violation import ViolationError

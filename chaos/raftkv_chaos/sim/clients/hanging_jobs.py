@@ -10,10 +10,10 @@ import asyncio
 from collections.abc import Awaitable, Iterable, Sequence
 from contextlib import AsyncExitStack, suppress
 
+from raftkv._runtime.clock import unix_time
 from raftkv.client.jobs.admission import Admission
 from raftkv.client.jobs.participant import Participant, channel_of
 from raftkv.client.jobs.rendezvous import Rendezvous
-from raftkv.clock import unix_time
 from raftkv.errors import RaftKVError
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import End, WorkerReading

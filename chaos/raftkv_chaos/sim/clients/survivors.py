@@ -24,7 +24,7 @@ from raftkv.client.jobs.handover import Handover
 from raftkv.client.jobs.participant import Participant, Round
 from raftkv.client.jobs.worker import Place
 from raftkv.pb import rendezvous as pb
-from raftkv.round_end.compat import end_of
+from raftkv.training.round_end.compat import end_of
 from raftkv_chaos.sim.checks.violation import ViolationError
 
 LOCATION = "survivor"

@@ -16,12 +16,12 @@ from collections.abc import Awaitable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
+from raftkv._runtime.clock import unix_time
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.participant import DISCONNECT_GRACE_S, Participant, Round
 from raftkv.client.jobs.preemption import Preemption
 from raftkv.client.jobs.relay import Relay
 from raftkv.client.jobs.worker import Place, Worker
-from raftkv.clock import unix_time
 from raftkv.errors import (
     BarrierFailedError,
     JobClosedError,

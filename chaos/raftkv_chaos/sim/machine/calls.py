@@ -16,7 +16,7 @@ from typing import Any
 from google.protobuf.message import Message
 
 from raftkv.errors import Code, RequestError
-from raftkv.reply import Reply
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.method import Call
 from raftkv_chaos.faults import CLIENTS, Link
 from raftkv_chaos.sim.machine.network import ORDER_GAP_S, SimNetwork

@@ -5,9 +5,9 @@ from collections.abc import Mapping
 
 from google.protobuf.message import Message
 
+from raftkv._net.wire import frame_message
 from raftkv.errors import Code
 from raftkv.server.http2 import frames, hpack
-from raftkv.wire import frame_message
 from raftkv_chaos.faults import CLIENTS
 from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.machine.machine_time import MachineTime

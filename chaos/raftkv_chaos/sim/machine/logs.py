@@ -10,7 +10,7 @@ from typing import Any
 
 import structlog
 
-from raftkv.telemetry import configure_logs
+from raftkv.server.node.logs import configure_logs
 from raftkv_chaos.sim.machine.machine_time import current
 from raftkv_chaos.sim.machine.sockets import CURRENT_HOST
 from raftkv_jepsen.history import LEADER, Event

@@ -15,7 +15,8 @@ from contextvars import copy_context
 from typing import Any
 
 from raftkv import __version__
-from raftkv.config import ServerConfig
+from raftkv._cluster.config import ServerConfig
+from raftkv._net.tracing import Sampling
 from raftkv.server.http2.options import Hooks
 from raftkv.server.http2.protocol import GrpcProtocol
 from raftkv.server.http2.server_context import ServerContext
@@ -50,7 +51,6 @@ from raftkv.server.state.jobs import rules
 from raftkv.server.state.machine import StateMachine
 from raftkv.server.state.mvcc import sliced_work
 from raftkv.server.watch.backlog_limit import BacklogLimit
-from raftkv.tracing import Sampling
 from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.knobs import Knobs
 from raftkv_chaos.sim.machine.disk import SimEngine, SimStorage, no_failpoint

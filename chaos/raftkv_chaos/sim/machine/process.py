@@ -23,8 +23,8 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
+from raftkv._runtime.clock import _BOOT_CLOCK
 from raftkv.client.exit_handlers import HELD_LEASES
-from raftkv.clock import _BOOT_CLOCK
 from raftkv_chaos.faults import CLIENTS
 from raftkv_chaos.sim.cluster import SimCluster
 from raftkv_chaos.sim.machine.local_socket import LocalSocket
@@ -71,7 +71,7 @@ class ClientProcess(asyncio.AbstractEventLoop):
         return (self._loop.time() if self._suspended_at is None else self._suspended_at) - self._suspended_s
 
     def suspended_s(self) -> float:
-        """Like `raftkv.clock.suspended_s`."""
+        """Like `raftkv._runtime.clock.suspended_s`."""
         return self._suspended_s + (0.0 if self._suspended_at is None else self._loop.time() - self._suspended_at)
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> Any:  # type: ignore[override] # untyped arguments
@@ -240,7 +240,7 @@ def simulated_processes() -> Iterator[None]:
     try:
         with (
             patch("os.urandom", urandom),
-            patch("raftkv.log_line.sys", SimpleNamespace(stderr=io.StringIO())),
+            patch("raftkv._runtime.log_line.sys", SimpleNamespace(stderr=io.StringIO())),
             patch("raftkv.client.jobs.steps.stack_of", lambda _thread: ("train", False)),
             patch.multiple("raftkv.client.owners", os=system, socket=system, _program=lambda: "program"),
             patch.multiple(HELD_LEASES, _held=set(), _handles_signals=True, _has_finalizer=True),

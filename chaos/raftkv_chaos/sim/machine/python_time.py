@@ -1,4 +1,4 @@
-"""Replaces the functions of Python's `time` module for code that does not use `raftkv.clock`.
+"""Replaces the functions of Python's `time` module for code that does not use `raftkv._runtime.clock`.
 
 Nodes should not call them. If one does, it gets the clocks of its own simulated machine, so a seed still replays exactly. Other
 threads, such as an executor's, keep the real time.

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from raftkv.tracing import TraceContext
-from raftkv.tracing.context import Attributes
+from raftkv._net.tracing import TraceContext
+from raftkv._net.tracing.context import Attributes
 
 
 @dataclass(slots=True)
@@ -15,7 +15,7 @@ class _Span:
 
 
 class DroppedSpans:
-    """A raftkv.tracing.Recorder that keeps nothing."""
+    """A raftkv._net.tracing.Recorder that keeps nothing."""
 
     def begin(self, name: str, parent: TraceContext | None, *, attributes: Attributes | None = None) -> _Span:  # noqa: ARG002 (the interface)
         return _Span(parent or TraceContext(1, 1))

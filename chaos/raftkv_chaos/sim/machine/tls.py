@@ -9,9 +9,9 @@ from functools import cache
 from pathlib import Path
 from tempfile import mkdtemp
 
-from raftkv.tls.authority import Authority
-from raftkv.tls.contexts import ServerTLS
-from raftkv.tls.settings import TLSSettings
+from raftkv._cluster.tls.authority import Authority
+from raftkv._cluster.tls.contexts import ServerTLS
+from raftkv._cluster.tls.settings import TLSSettings
 
 _FLIGHTS = 3
 

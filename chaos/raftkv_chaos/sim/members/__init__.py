@@ -1,4 +1,4 @@
-"""Runs the decisions of raftkv.membership under faults that last minutes.
+"""Runs the decisions of raftkv._cluster.membership under faults that last minutes.
 
     world.py        hosts, names and disks, a model of Raft, and the invariants
     processes.py    `raftkv serve`, Member and the keeper: they observe, call the real `decide`, and act

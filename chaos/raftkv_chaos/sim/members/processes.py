@@ -1,6 +1,6 @@
-"""The callers of raftkv.membership.decide. Each may be paused between an observation and its action."""
+"""The callers of raftkv._cluster.membership.decide. Each may be paused between an observation and its action."""
 
-from raftkv.membership import Action, Answer, Quorum, WithData, WithoutData, decide
+from raftkv._cluster.membership import Action, Answer, Quorum, WithData, WithoutData, decide
 from raftkv_chaos.sim.members.world import Disk, Host, Process, State, World, first_state
 
 

@@ -7,7 +7,7 @@ no data. Where it is not allowed, a run may end with the loss of all disks but o
 import random
 from collections.abc import Callable
 
-from raftkv.membership import ABSENT_S, SILENT_S, STRAGGLER_S
+from raftkv._cluster.membership import ABSENT_S, SILENT_S, STRAGGLER_S
 from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.members.processes import Keeper, reconcile, serve
 from raftkv_chaos.sim.members.world import TICK_S, Disk, Host, Record, State, World, first_state

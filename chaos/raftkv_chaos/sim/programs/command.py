@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import click
 
-from raftkv.clock import SystemClock
+from raftkv._runtime.clock import SystemClock
 from raftkv.testing import Cluster
 from raftkv_chaos.command import Names
 from raftkv_chaos.sim.command import PROGRESS_INTERVAL_S, Seeds

@@ -12,8 +12,8 @@ from math import inf
 from typing import Any
 from uuid import uuid4
 
+from raftkv._runtime.clock import SystemClock
 from raftkv.client import BlockingClient
-from raftkv.clock import SystemClock
 from raftkv.testing.link import Link
 from raftkv_chaos.sim.programs.drawing import MODELS
 from raftkv_chaos.sim.programs.model import JUDGE, Outcome, Work

@@ -8,11 +8,11 @@ from struct import error as StructError  # noqa: N812 (the name of the class tha
 
 from google.protobuf.message import DecodeError
 
-from raftkv.bbolt import Database
 from raftkv.errors import SnapshotFileError
 from raftkv.pb.files import Lease
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import AlarmMember
+from raftkv.server.replica.backup.bbolt import Database
 from raftkv.server.replica.backup.etcd_snapshot import LEASE_TIMES, REVISION, TOMBSTONE
 from raftkv.server.state.machine import APPLIED_ROW
 from raftkv.server.state.mvcc.layout import (

@@ -13,10 +13,10 @@ import json
 from collections.abc import Generator, Iterator
 from struct import Struct
 
-from raftkv.bbolt import Bucket, Row, database_pages
 from raftkv.pb.files import Lease
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import AlarmMember, AlarmType, Member
+from raftkv.server.replica.backup.bbolt import Bucket, Row, database_pages
 from raftkv.server.state.alarms import AlarmStore
 from raftkv.server.state.auth.store import AuthStore
 from raftkv.server.state.machine import APPLIED_ROW, decode_applied

@@ -23,10 +23,10 @@ from pathlib import Path
 
 import structlog
 
-from raftkv.bbolt import Database
 from raftkv.errors import ConfigError, PeerError, SnapshotFileError
 from raftkv.pb import raft as pb
 from raftkv.pb.kv import KeyValue
+from raftkv.server.replica.backup.bbolt import Database
 from raftkv.server.replica.backup.etcd_import import EtcdImport
 from raftkv.server.replica.backup.etcd_snapshot import REVISION, TOMBSTONE
 from raftkv.server.replica.backup.etcd_wal import read_wal

@@ -11,7 +11,7 @@ messages then, so these must not count against clients.
 from asyncio import AbstractEventLoop, TimerHandle
 from collections.abc import Callable
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv.errors import StoppedError, StorageError
 from raftkv.server.replica.replica import Replica
 

@@ -17,16 +17,16 @@ from collections.abc import Callable, Mapping, Sequence
 import structlog
 from google.protobuf.message import DecodeError
 
-from raftkv.clock import Clock
+from raftkv._runtime.clock import Clock
 from raftkv.errors import InvalidArgumentError, NotLeaderError, RequestError, StoppedError, StorageError
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.lighthouse import FormQuorum, LighthouseAnswers, LighthouseNews, WaitingCall
 from raftkv.pb.rpc import RangeRequest
 from raftkv.pb.torchft import QuorumMember
-from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.leader.leader_task import LeaderTask
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.state.command import FORM_QUORUM, body
 from raftkv.server.state.lighthouse import QuorumOptions, QuorumRequest, compute_quorum, options_key, parse_options
 from raftkv.server.state.lighthouse.quorums import MAX_JOBS

@@ -14,12 +14,12 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from raftkv._net.wire import read_varint
 from raftkv.pb.command import Command
 from raftkv.server.raft.messages import Entry, EntryKind
 from raftkv.server.raft.raft import Raft
 from raftkv.server.state.command import CHECKPOINT_LEASES, COMMANDS, EXPIRE_LEASES, LEASE_GRANT, LEASE_REVOKE
 from raftkv.server.state.machine import StateMachine
-from raftkv.wire import read_varint
 
 _NAMES: Final = {Command.DESCRIPTOR.fields_by_name[name].number: name for name in COMMANDS}
 _CHANGES_OF_USERS: Final = frozenset(name for name in COMMANDS if name.startswith(("auth_", "user_", "role_")))

@@ -12,9 +12,9 @@ from typing import Any, Final
 from raftkv.errors import LeaderFailureTimeoutError, RequestTimeoutError, StoppedError
 from raftkv.pb import rpc
 from raftkv.pb.update import UpdateRequest
-from raftkv.reply import Reply
 from raftkv.server.encoding.txn import read_plain_txn
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.audit.awaited import observed
 from raftkv.server.rpc.audit.facts import Facts, deletes_range, target_of, txn_changes, update_changes
 from raftkv.server.rpc.audit.log import OK, UNKNOWN, AuditLog, action_of

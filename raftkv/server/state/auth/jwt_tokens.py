@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key, l
 from cryptography.x509 import load_pem_x509_certificate
 from jwt.algorithms import Algorithm, get_default_algorithms
 
-from raftkv.config import parse_duration
+from raftkv._cluster.config import parse_duration
 from raftkv.errors import ConfigError, InvalidAuthTokenError, VerifyOnlyError
 from raftkv.server.state.auth.store import AuthInfo
 

@@ -13,7 +13,6 @@ from operator import itemgetter
 from typing import Any
 
 from raftkv.pb.rendezvous import End, Evidence, JobSettings, Outcome, Phase
-from raftkv.round_end.record import changed, sentence
 from raftkv.server.state.jobs.barriers import Barriers
 from raftkv.server.state.jobs.checkpoints import Checkpoints
 from raftkv.server.state.jobs.config import Config, read_settings
@@ -32,6 +31,7 @@ from raftkv.server.state.jobs.trials import Trials
 from raftkv.server.state.jobs.waits import Waits
 from raftkv.server.state.jobs.writer import JobWriter
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
+from raftkv.training.round_end.record import changed, sentence
 
 
 class Job(Part):

@@ -4,10 +4,10 @@ from collections.abc import Callable, Iterator
 from heapq import nsmallest
 from typing import NamedTuple
 
-from raftkv.job_account import first_cause
 from raftkv.pb.rendezvous import End, MachineFailures, RoundEnd
 from raftkv.server.state.jobs.store import JobStore
 from raftkv.server.state.mvcc.sliced_work import SlicedWork
+from raftkv.training.job_account import first_cause
 
 MAX_MACHINES = 1000
 MAX_CAUSE = 400

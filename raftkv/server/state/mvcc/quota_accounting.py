@@ -8,11 +8,11 @@ Without quotas the store has no QuotaAccounting, and a put only checks for None.
 
 from typing import Protocol
 
+from raftkv._net.wire import read_varint
 from raftkv.pb.kv import KeyValue
 from raftkv.server.encoding.tags import tag_byte
 from raftkv.server.state.mvcc.read_view import ReadView, live_batches
 from raftkv.server.state.mvcc.sliced_work import SlicedWork
-from raftkv.wire import read_varint
 
 _VALUE = tag_byte(KeyValue, "value")
 _LENGTH_DELIMITED = 2

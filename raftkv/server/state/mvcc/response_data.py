@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from google.protobuf.message import Message
 
+from raftkv._net.wire import varint
 from raftkv.server.threshold import Threshold
-from raftkv.wire import varint
 
 UNLIMITED = 1 << 60
 

@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv.errors import InvalidAuthTokenError, TooManyRequestsError
 from raftkv.pb.auth import Permission
 from raftkv.server.state.auth import passwords

@@ -7,8 +7,8 @@ import pytest
 
 from raftkv.errors import PermissionDeniedError
 from raftkv.pb import rpc
-from raftkv.reply import Reply
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.interceptors import with_interceptors
 from raftkv.server.rpc.method import Call, Kind, RpcMethod

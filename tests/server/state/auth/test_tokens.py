@@ -13,7 +13,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv.errors import ConfigError, InvalidAuthTokenError, TooManyRequestsError, VerifyOnlyError
 from raftkv.server.state.auth import passwords
 from raftkv.server.state.auth.jwt_tokens import JwtTokenProvider, jwt_options

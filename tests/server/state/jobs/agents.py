@@ -9,10 +9,10 @@ from typing import Any
 from raftkv.errors import LeaseNotFoundError, RequestError, RoundOverError
 from raftkv.pb import rendezvous as pb
 from raftkv.pb import rpc
-from raftkv.reply import Reply
 from raftkv.server.replica.leader.job_timers import JobTimers
 from raftkv.server.replica.leader.primary_lessor import LeaseSettings, PrimaryLessor
 from raftkv.server.replica.renewals import Renewals
+from raftkv.server.reply import Reply
 from raftkv.server.state.command import LEASE_GRANT, RENDEZVOUS, body
 from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode
 from raftkv_chaos.sim.machine.loop import LoopClock

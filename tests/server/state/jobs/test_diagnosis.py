@@ -3,7 +3,7 @@
 import pytest
 
 from raftkv.pb.rendezvous import Evidence
-from raftkv.round_end.compat import CONNECTION_ERROR, EVIDENCE_STEP_MS, ROUND_START_MS
+from raftkv.training.round_end.compat import CONNECTION_ERROR, EVIDENCE_STEP_MS, ROUND_START_MS
 from tests.server.state.jobs.jobs import Jobs, settings
 
 LOST = {"reason": f"rank 0{CONNECTION_ERROR}", "failed_at_ms": ROUND_START_MS + Evidence.LOST_PEER * EVIDENCE_STEP_MS}

@@ -10,8 +10,8 @@ from raftkv.errors import PermissionDeniedError
 from raftkv.pb import rendezvous as pb
 from raftkv.pb import rpc
 from raftkv.pb.auth import Permission
-from raftkv.reply import Reply
 from raftkv.server.replica.replica import Replica
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.job_steps import JobStepsService
 from raftkv.server.rpc.method import Call

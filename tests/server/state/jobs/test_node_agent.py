@@ -10,10 +10,10 @@ from subprocess import PIPE
 
 import pytest
 
+from raftkv._runtime.clock import unix_time
 from raftkv.client import Client, Place
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.settings import SETTINGS, job_settings, requeue_exit_code
-from raftkv.clock import unix_time
 from raftkv.errors import ConfigError, JobClosedError, PreemptedError, RendezvousTimeoutError
 from raftkv.pb import rendezvous as pb
 from tests.harness.raftkv import RaftkvCluster

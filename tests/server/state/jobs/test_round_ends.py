@@ -4,9 +4,9 @@ import pytest
 
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import End
-from raftkv.round_end.compat import CONNECTION_ERROR, ROUND_START_MS, end_of, from_sentence
-from raftkv.round_end.record import row_of, sentence
 from raftkv.server.state.jobs.texts import escaped, words_of
+from raftkv.training.round_end.compat import CONNECTION_ERROR, ROUND_START_MS, end_of, from_sentence
+from raftkv.training.round_end.record import row_of, sentence
 from tests.campaigns import campaign
 from tests.server.state.commands import Machine
 from tests.server.state.jobs.jobs import JOB, Jobs, settings

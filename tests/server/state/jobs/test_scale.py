@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.pb import rendezvous as pb
 from raftkv.pb import rpc
-from raftkv.reply import Reply
+from raftkv.server.reply import Reply
 from raftkv.server.state.command import LEASE_GRANT, RENDEZVOUS, body
 from raftkv_chaos.rigs.replicas import ReplicaCluster, simulate
 from raftkv_chaos.sim.machine.loop import LoopClock

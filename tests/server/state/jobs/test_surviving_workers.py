@@ -5,9 +5,9 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing
 
 import pytest
 
+from raftkv._runtime.clock import unix_time
 from raftkv.client import Client, NodeAgent
 from raftkv.client.jobs.worker import Place
-from raftkv.clock import unix_time
 from raftkv.pb import rendezvous as pb
 from raftkv.testing.link import Link
 from tests.harness.raftkv import RaftkvCluster

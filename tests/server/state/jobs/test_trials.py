@@ -4,8 +4,8 @@ import pytest
 
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import Evidence
-from raftkv.round_end.compat import EVIDENCE_STEP_MS, ROUND_START_MS
 from raftkv.server.replica.leader.job_progress import EXIT_S, JobProgress
+from raftkv.training.round_end.compat import EVIDENCE_STEP_MS, ROUND_START_MS
 from tests.server.state.jobs.jobs import JOB, Jobs, settings
 
 

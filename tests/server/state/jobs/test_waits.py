@@ -3,12 +3,12 @@
 import pytest
 
 from raftkv.errors import InvalidArgumentError, RoundOverError
-from raftkv.job_account import conclusion, why_failed
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import Evidence
-from raftkv.round_end.compat import CONNECTION_ERROR, EVIDENCE_STEP_MS, ROUND_START_MS
 from raftkv.server.state.jobs.awaited import Verdict, judge
 from raftkv.server.state.jobs.readings import NodeReadings
+from raftkv.training.job_account import conclusion, why_failed
+from raftkv.training.round_end.compat import CONNECTION_ERROR, EVIDENCE_STEP_MS, ROUND_START_MS
 from tests.server.state.jobs.jobs import Jobs, settings
 
 LOST = {"failure": f"rank 0{CONNECTION_ERROR}", "failed_at_ms": ROUND_START_MS + Evidence.LOST_PEER * EVIDENCE_STEP_MS}

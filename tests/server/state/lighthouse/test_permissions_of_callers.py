@@ -7,7 +7,7 @@ import pytest
 from raftkv.errors import PermissionDeniedError, RequestTooLargeError
 from raftkv.pb import torchft as pb
 from raftkv.pb.rpc import DeleteRangeRequest
-from raftkv.reply import Reply
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.lighthouse import MAX_REQUEST_BYTES, LighthouseService
 from raftkv.server.rpc.method import Call
 

@@ -4,13 +4,13 @@ from typing import Any
 
 import pytest
 
-from raftkv.clock import ManualClock
+from raftkv._runtime.clock import ManualClock
 from raftkv.errors import QuotaExceededError
 from raftkv.pb import rpc
 from raftkv.pb.auth import UserAddOptions
 from raftkv.pb.quota import Quota, RemoveQuotaRequest, SetQuotaRequest
 from raftkv.pb.update import Change, UpdateRequest
-from raftkv.reply import Reply
+from raftkv.server.reply import Reply
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.rpc.quota_limiter import QuotaLimiter, WatchCounter, with_quota_limits
 from raftkv.server.state.auth.store import AuthInfo

@@ -1,0 +1,1 @@
+"""What members, embedding and commands share: settings, certificates, and the rules for membership and health."""

@@ -1,0 +1,1 @@
+"""What clients and members share on the network: wire formats, name lookups, keepalive and tracing."""
