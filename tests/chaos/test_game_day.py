@@ -23,7 +23,7 @@ from raftkv_chaos.live.committed_log import CommittedLog
 from raftkv_cli.root import raftkv
 from raftkv_jepsen.checkers import check_etcd
 from raftkv_jepsen.linearizability.budget import Budget
-from tests.chaos.test_verdicts import history, put
+from tests.chaos.histories import history, put
 from tests.harness.raftkv import RaftkvCluster
 
 

@@ -21,14 +21,7 @@ from raftkv_jepsen.linearizability.budget import Budget
 from raftkv_jepsen.replay import Replay, read_log
 from raftkv_jepsen.settle_observed import unmatched_writes
 from raftkv_jepsen.verdict import Validity
-
-
-def put(key: str, value: str, revision: int, *, create: int | None = None, version: int = 1, lease: int = 0) -> kv.Event:
-    row = kv.KeyValue(
-        key=key.encode(), value=value.encode(), create_revision=create or revision, mod_revision=revision, version=version
-    )
-    row.lease = lease
-    return kv.Event(type=kv.Event.PUT, kv=row)
+from tests.chaos.histories import history, put
 
 
 def delete(key: str, revision: int) -> kv.Event:
@@ -40,14 +33,6 @@ CHANGES: Changes = {2: [put("a", "1", 2)], 3: [put("a", "2", 3, create=2, versio
 
 def row(value: str, create: int, mod: int, version: int) -> list[Any]:
     return ["a", value, create, mod, version, 7 if value == "2" else 0]
-
-
-def history(*events: tuple[str, str, str, Any]) -> History:
-    """Creates a history. Each event is type, process, f, value."""
-    return pair(
-        Event(kind, process, f, freeze(value), time=float(place))  # type: ignore[arg-type]  # a type in words
-        for place, (kind, process, f, value) in enumerate(events)
-    )
 
 
 WRITE_1 = ("invoke", "p", "put", {"key": "a", "value": "1"}), ("ok", "p", "put", {"revision": 2})

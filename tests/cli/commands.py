@@ -3,7 +3,9 @@
 import re
 import shlex
 import shutil
+import textwrap
 
+from tests.docs.pages import FENCE, page_named
 from tests.harness.preloaded import run_raftkv
 
 
@@ -42,3 +44,24 @@ def restore(cluster, file, *flags):
     for node in cluster.nodes:
         node.start()
     cluster.wait_ready()
+
+
+def blocks_of(page: str, heading: str, language: str) -> list[str]:
+    section = page_named(page).read_text().partition(f"# {heading}\n")[2].partition("\n## ")[0]
+    return [textwrap.dedent(found[3]) for found in FENCE.finditer(section) if found[2] == language]
+
+
+def commands(page: str, heading: str) -> list[list[str]]:
+    """The commands of a section, in order."""
+    text = "".join(blocks_of(page, heading, "bash")).replace("\\\n", " ")
+    return [words for line in text.splitlines() if (words := shlex.split(line, comments=True))]
+
+
+def add_learner(cluster):
+    node = cluster._node(len(cluster.nodes) + 1, cluster.directory)
+    raftkv(cluster.nodes, "member", "add", node.name, f"--peer-urls={node.peer_url}", "--learner")
+    cluster.nodes.append(node)
+    node.process = cluster.process_type(node.name, [*cluster._command(node), "--initial-cluster-state=existing"], log=node.log)
+    node.start()
+    cluster.wait_until(lambda: node.client_url in raftkv(cluster.nodes, "member", "list"))
+    return node

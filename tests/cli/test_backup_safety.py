@@ -8,7 +8,7 @@ from raftkv.client import BlockingClient
 from raftkv.pb import rpc
 from raftkv.server.replica.backup.restore import snapshot_file_status
 from tests.cli.commands import raftkv
-from tests.cli.test_terminal import at_terminal
+from tests.cli.terminal import at_terminal
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 

@@ -2,8 +2,6 @@
 
 import doctest
 import re
-import shlex
-import textwrap
 from pathlib import Path
 
 import pytest
@@ -19,21 +17,10 @@ from raftkv.server.storage.overlay import Overlay
 from raftkv.server.storage.snapshot_file import snapshot_file_blobs
 from raftkv_chaos.rigs.server_cluster import ServerCluster, ServerNode
 from raftkv_cli.main import run
-from tests.docs.pages import FENCE, page_named
+from tests.cli.commands import blocks_of, commands
 from tests.harness.raftkv import RaftkvCluster
 
 pytestmark = pytest.mark.slow
-
-
-def blocks_of(page: str, heading: str, language: str) -> list[str]:
-    section = page_named(page).read_text().partition(f"# {heading}\n")[2].partition("\n## ")[0]
-    return [textwrap.dedent(found[3]) for found in FENCE.finditer(section) if found[2] == language]
-
-
-def commands(page: str, heading: str) -> list[list[str]]:
-    """The commands of a section, in order."""
-    text = "".join(blocks_of(page, heading, "bash")).replace("\\\n", " ")
-    return [words for line in text.splitlines() if (words := shlex.split(line, comments=True))]
 
 
 def here(command: list[str], nodes: dict[str, ServerNode], directory: Path) -> list[str]:

@@ -20,7 +20,7 @@ from raftkv.server.storage.rocks import RocksEngine
 from raftkv.testing.ports import Ports
 from raftkv_chaos.rigs.etcd import EtcdCluster
 from raftkv_chaos.rigs.server_cluster import ServerCluster, ServerNode
-from tests.cli.test_uneven_clusters import add_learner
+from tests.cli.commands import add_learner
 from tests.conftest import StartCluster
 from tests.harness.certificates import Authority
 from tests.harness.preloaded import run_raftkv

@@ -3,7 +3,7 @@
 import json
 
 from raftkv._runtime.clock import unix_time
-from tests.cli.test_jobs import cluster, pair, raftkv  # noqa: F401 (fixtures)
+from tests.cli.jobs import cluster, pair, raftkv  # noqa: F401 (fixtures)
 
 # ruff: noqa: F811 (fixtures)
 

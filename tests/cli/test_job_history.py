@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.client.jobs.settings import job_settings
-from tests.cli.test_jobs import cluster, pair, raftkv  # noqa: F401 (fixtures)
+from tests.cli.jobs import cluster, pair, raftkv  # noqa: F401 (fixtures)
 from tests.harness.raftkv import RaftkvCluster
 
 # ruff: noqa: F811 (fixtures)

@@ -16,7 +16,7 @@ from raftkv_cli.commands.job_wait import TimeType
 from raftkv_cli.commands.member import member
 from raftkv_cli.formats.job import JobDetails, JobHistory, JobList
 from raftkv_cli.formats.printable import OutputStyle
-from tests.cli.test_jobs import raftkv
+from tests.cli.jobs import raftkv
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 

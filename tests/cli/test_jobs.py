@@ -3,7 +3,6 @@
 import json
 import re
 import socket
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from pathlib import Path
@@ -11,46 +10,22 @@ from urllib.request import urlopen
 
 import pytest
 
-from raftkv.client import BlockingClient, BlockingParticipant
+from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import JobSettings
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from raftkv_cli.formats.job import JobDetails
 from raftkv_cli.formats.printable import OutputStyle
 from tests.cli.interactive_process import RAFTKV, CommandLine
+from tests.cli.jobs import Pair, cluster, pair, raftkv  # noqa: F401 (fixtures)
 from tests.embed.leftovers import until
 from tests.harness.preloaded import run_raftkv
-from tests.harness.raftkv import RaftkvCluster
+
+# ruff: noqa: F811 (fixtures)
 
 pytestmark = pytest.mark.slow
 
-SETTINGS = JobSettings(min_nodes=2, max_nodes=2, last_call_ms=100)
 STYLES = OutputStyle(width=200), OutputStyle()
-Pair = tuple[BlockingParticipant, BlockingParticipant]
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerCluster]:
-    with RaftkvCluster(tmp_path_factory.mktemp("jobs")) as cluster:
-        yield cluster
-
-
-@pytest.fixture
-def pair(cluster: ServerCluster) -> Iterator[Pair]:
-    """The nodes a and b of the job mnist, in its first world; the job is gone afterwards."""
-    with BlockingClient(cluster.endpoints, timeout=30.0) as client:
-        job = client.rendezvous("mnist")
-        a, b = (job.participant(name, SETTINGS, address=f"{name}:1") for name in ("a", "b"))
-        with a, b, ThreadPoolExecutor() as threads:
-            list(threads.map(lambda node: node.next_round(timeout=20), (a, b)))
-            yield a, b
-            job.close()
-        job.remove()
-
-
-def raftkv(cluster: ServerCluster, *arguments: str) -> tuple[int, str]:
-    done = run_raftkv(f"--endpoints={cluster.endpoints[0]}", *arguments)
-    return done.returncode, (done.stdout + done.stderr).decode()
 
 
 def ranks_of(shown: str) -> list[list[str]]:

@@ -8,14 +8,15 @@ import pytest
 from raftkv.client import Client
 from raftkv.pb import auth, kv, rpc
 from raftkv_chaos.rigs.etcd import EtcdCluster
-from raftkv_chaos.rigs.server_cluster import ServerCluster, ServerNode
+from raftkv_chaos.rigs.server_cluster import ServerNode
 from raftkv_cli.migration.plan import MAX_OPERATIONS, KeyChange, KeyRevisions, PutStep, put_order, split_changes
 from raftkv_cli.migration.run import Migration
 from raftkv_cli.migration.source import SourceCluster
 from raftkv_cli.root import invoke
 from tests.cli.commands import follow_advice, raftkv
 from tests.cli.interactive_process import RAFTKV, Conversation
-from tests.client.test_users_against_etcd import calls
+from tests.cli.migrations import migrate, orders
+from tests.client.targets import calls
 from tests.conftest import StartCluster
 from tests.harness.certificates import Authority
 from tests.harness.preloaded import run_raftkv
@@ -33,17 +34,6 @@ def put(node: ServerNode, key: bytes, value: bytes = b"v", lease: int = 0) -> No
 
 def everything(node: ServerNode) -> list[kv.KeyValue]:
     return list(node.caller.ask(EVERYTHING).kvs)
-
-
-def migrate(old: ServerCluster, new: ServerCluster, *options: str) -> list[str]:
-    return ["--endpoints", ",".join(new.endpoints), "migrate", "--from", ",".join(old.endpoints), *options]
-
-
-def orders(found: list[kv.KeyValue]) -> tuple[list[bytes], list[bytes]]:
-    """Keys by creation, and by last change; those of one revision by name."""
-    created = sorted(found, key=lambda one: (one.create_revision, one.key))
-    changed = sorted(found, key=lambda one: (one.mod_revision, one.key))
-    return [one.key for one in created], [one.key for one in changed]
 
 
 def test_a_key_is_put_at_its_create_and_its_mod_revision() -> None:

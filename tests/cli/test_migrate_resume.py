@@ -10,7 +10,7 @@ from raftkv.client.request import Delete, Put
 from raftkv_cli.migration import MARKER, plan
 from raftkv_cli.migration.run import Migration
 from raftkv_cli.root import invoke
-from tests.cli.test_migrate import migrate, orders
+from tests.cli.migrations import migrate, orders
 from tests.harness.raftkv import RaftkvCluster
 
 pytestmark = pytest.mark.slow

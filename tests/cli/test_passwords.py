@@ -6,8 +6,7 @@ import pytest
 from raftkv.errors import ConfigError
 from raftkv_chaos.rigs.etcd import EtcdCluster
 from raftkv_cli.options.password import read_passwords
-from tests.cli.commands import follow_advice, raftkv, restart
-from tests.cli.test_disasters import commands
+from tests.cli.commands import commands, follow_advice, raftkv, restart
 from tests.etcd_clients.programs import ETCDCTL_3_4
 from tests.harness.raftkv import RaftkvCluster
 

@@ -1,14 +1,10 @@
 """Output at a terminal of 80 by 24: users' text stays text, and the output fits."""
 
-import fcntl
 import os
-import pty
-import select
 import signal
-import struct
 import subprocess
 import termios
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 
 import pytest
 from rich.console import Console
@@ -24,7 +20,8 @@ from raftkv_cli.formats.terminal import visible
 from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
 from raftkv_cli.main import run
 from tests.cli.interactive_process import RAFTKV
-from tests.harness.preloaded import ForkedCommand, run_raftkv
+from tests.cli.terminal import at_terminal, read, terminal
+from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 
 HOSTILE, SHOWN = "\x1b[2Jgone\nforged\x9b\u202e", r"\x1b[2Jgone\nforged\u009b\u202e"
@@ -34,32 +31,6 @@ HOSTILE, SHOWN = "\x1b[2Jgone\nforged\x9b\u202e", r"\x1b[2Jgone\nforged\u009b\u2
 def client(tmp_path_factory):
     with RaftkvCluster(tmp_path_factory.mktemp("cluster")) as cluster, BlockingClient(cluster.endpoints, timeout=30) as client:
         yield client
-
-
-@contextmanager
-def terminal():
-    screen, device = pty.openpty()
-    fcntl.ioctl(device, termios.TIOCSWINSZ, struct.pack("4H", 24, 80, 0, 0))
-    try:
-        yield screen, device
-    finally:
-        os.close(screen)
-        os.close(device)
-
-
-def read(screen, until=None):
-    """Reads up to a mark, or what has arrived."""
-    seen = b""
-    while select.select([screen], [], [], 50 if until and until not in seen else 0)[0]:
-        seen += os.read(screen, 1 << 16)
-    return seen.decode().replace("\r\n", "\n")
-
-
-def at_terminal(client, *arguments):
-    with terminal() as (screen, device):
-        ForkedCommand(["--endpoints", client.endpoints[0], *arguments], stdin=device, stdout=device, stderr=device).wait(50)
-        os.write(device, b"\0")
-        return read(screen, b"\0").removesuffix("\0")
 
 
 def test_text_of_any_language_is_unchanged():

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.commands import raftkv
+from tests.cli.commands import add_learner, raftkv
 from tests.harness.raftkv import RaftkvCluster
 
 pytestmark = pytest.mark.slow
@@ -15,16 +15,6 @@ pytestmark = pytest.mark.slow
 DEPLOY = Path(__file__).parents[2] / "deploy"
 FOR_EACH_MEMBER = ("status", "endpoint status", "endpoint health", "endpoint hashkv", "defrag")
 SHORT = ("--dial-timeout=3s", "--command-timeout=3s")
-
-
-def add_learner(cluster):
-    node = cluster._node(len(cluster.nodes) + 1, cluster.directory)
-    raftkv(cluster.nodes, "member", "add", node.name, f"--peer-urls={node.peer_url}", "--learner")
-    cluster.nodes.append(node)
-    node.process = cluster.process_type(node.name, [*cluster._command(node), "--initial-cluster-state=existing"], log=node.log)
-    node.start()
-    cluster.wait_until(lambda: node.client_url in raftkv(cluster.nodes, "member", "list"))
-    return node
 
 
 def id_of(node):

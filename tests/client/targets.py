@@ -1,5 +1,8 @@
 """The servers that the client is tested against."""
 
+import re
+import urllib.request
+
 import pytest
 
 from raftkv_chaos.rigs.etcd import EtcdCluster
@@ -13,3 +16,8 @@ at_raftkv = pytest.mark.parametrize("cluster", ["raftkv"], indirect=True)
 """For tests of what only raftkv does."""
 at_etcd = pytest.mark.parametrize("cluster", ["etcd"], indirect=True)
 """For tests of the client that need leases or watches of a server."""
+
+
+def calls(etcd, method):
+    with urllib.request.urlopen(f"http://{etcd.endpoints[0]}/metrics", timeout=30) as page:
+        return int(re.search(rf'grpc_server_started_total{{grpc_method="{method}".* (\d+)', page.read().decode())[1])

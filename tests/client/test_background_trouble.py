@@ -6,26 +6,15 @@ from contextlib import AsyncExitStack, aclosing
 
 import pytest
 
-from raftkv.client import Diff, ElectorStatus
+from raftkv.client import ElectorStatus
 from raftkv.client.transport.method import TXN
 from raftkv.errors import PermissionDeniedError, QuotaExceededError, RequestError, TooManyOperationsError, TooManyRequestsError
-from raftkv.pb import kv, rpc
-from raftkv_chaos.sim.machine.loop import run
+from raftkv.pb import rpc
 from tests.client.refusing_cluster import RefusingCluster
+from tests.client.simulated import BOTH, DENIED, simulate, values
 from tests.recipes.memory_cluster import spawn
 
-DENIED = PermissionDeniedError()
 OVER_QUOTA = QuotaExceededError(QuotaExceededError.START)
-BOTH = "calls and watches"
-
-
-def simulate(scenario):
-    async def main():
-        cluster = RefusingCluster()
-        async with asyncio.timeout(3600), cluster.client() as client:
-            await scenario(cluster, client)
-
-    run(main())
 
 
 @pytest.mark.parametrize(("refusal", "scope"), [(DENIED, "watches"), (TooManyRequestsError(), "the stream of watches")])
@@ -255,10 +244,6 @@ def test_settings_are_read_again_from_a_new_cluster_with_the_same_revision():
             assert dict(config) == {"a": "new"}
 
     simulate(scenario)
-
-
-def values(difference):
-    return Diff(*([each.value if isinstance(each, kv.KeyValue) else each.data for each in part] for part in difference))
 
 
 @pytest.mark.parametrize("kind", ["cache", "observer"])

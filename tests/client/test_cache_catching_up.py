@@ -10,7 +10,7 @@ from raftkv.recipes import states
 from raftkv.recipes.requests import put, txn
 from raftkv.server.state.mvcc.sliced_work import finish
 from tests.client.refusing_cluster import RefusingCluster
-from tests.client.test_background_trouble import BOTH, DENIED, simulate, values
+from tests.client.simulated import BOTH, DENIED, simulate, values
 from tests.recipes.memory_cluster import spawn
 
 

@@ -2,47 +2,21 @@
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 
 import pytest
 from h2.errors import ErrorCodes
 
-from raftkv.client.transport.channel import CallResult, UnaryCall
+from raftkv.client.transport.channel import UnaryCall
 from raftkv.client.transport.connection import Connection, ConnectionOptions
 from raftkv.client.transport.endpoint import parse_endpoint
-from raftkv.client.transport.http2 import DialOptions, Http2Channel
+from raftkv.client.transport.http2 import Http2Channel
 from raftkv.errors import Code, ConnectionBrokenError
+from tests.client.channels import PATH, ask, channel_to, ignore
 from tests.client.scripted import HEADERS, Request, ScriptedServer
 from tests.server.gateway.running import pass_time
 
 pytestmark = pytest.mark.builtin_transport
-
-PATH = "/test.Service/Method"
-
-
-@asynccontextmanager
-async def channel_to(
-    endpoint: str,
-    *,
-    dial: float = 30.0,
-    max_message_bytes: int = 1 << 20,
-    keepalive_after: float = 60.0,
-    keepalive_timeout: float = 60.0,
-) -> AsyncIterator[Http2Channel]:
-    connection = ConnectionOptions(
-        max_message_bytes=max_message_bytes, keepalive_after=keepalive_after, keepalive_timeout=keepalive_timeout
-    )
-    options = DialOptions(timeout=dial, tls=None, server_name=None, connection=connection)
-    channel = Http2Channel(parse_endpoint(endpoint, tls=False), options)
-    try:
-        yield channel
-    finally:
-        await channel.close()
-
-
-async def ask(channel: Http2Channel, body: bytes = b"hello") -> CallResult:
-    return await channel.unary(UnaryCall(PATH, body, (), 5.0))
 
 
 async def failure(channel: Http2Channel, call: UnaryCall | None = None) -> ConnectionBrokenError:
@@ -53,10 +27,6 @@ async def failure(channel: Http2Channel, call: UnaryCall | None = None) -> Conne
 
 def echo(request: Request) -> None:
     request.respond(request.body)
-
-
-def ignore(request: Request) -> None:
-    """The server never responds."""
 
 
 async def test_request_is_a_grpc_request() -> None:

@@ -8,7 +8,7 @@ import pytest
 from raftkv.client.transport.method import RANGE
 from raftkv.errors import LearnerError, NotLeaderError
 from raftkv.pb import rpc
-from tests.client.test_background_trouble import simulate
+from tests.client.simulated import simulate
 from tests.recipes.memory_cluster import spawn
 
 

@@ -9,8 +9,8 @@ from raftkv.client.transport.method import Repeat
 from raftkv.client.transport.retry import FailedAttempts
 from raftkv.errors import AnswerNotKeptError, Code, OutcomeUnknownError, RequestError, UnavailableError
 from raftkv.pb import rpc
+from tests.client.channels import ask, channel_to, ignore
 from tests.client.scripted import HEADERS, ScriptedServer
-from tests.client.test_channel import ask, channel_to, ignore
 
 FOUND = rpc.RangeResponse(count=7)
 

@@ -13,8 +13,8 @@ import pytest
 
 from raftkv.client import BlockingClient
 from tests.client import programs
+from tests.client.guides import EXAMPLE, assert_shown, check_output, cluster, output_of  # noqa: F401 - a fixture
 from tests.client.targets import at_raftkv
-from tests.client.test_guide import EXAMPLE, assert_shown, check_output, cluster, output_of  # noqa: F401 - a fixture
 from tests.conftest import StartCluster
 from tests.docs.pages import Example, blocks, examples, page_named
 from tests.docs.shell import Shell

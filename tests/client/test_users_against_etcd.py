@@ -1,10 +1,8 @@
 """Recipes and long-lived objects on etcd 3.5.1, as a user whose tokens expire after seconds."""
 
 import asyncio
-import re
 import subprocess
 import sys
-import urllib.request
 from contextlib import suppress
 from inspect import iscoroutinefunction, signature
 
@@ -15,7 +13,7 @@ from raftkv.errors import PermissionDeniedError
 from raftkv_chaos.rigs.etcd import EtcdCluster
 from tests.campaigns import campaign
 from tests.client import test_lease, test_recipes, test_watch
-from tests.client.targets import at_raftkv
+from tests.client.targets import at_raftkv, calls
 from tests.recipes.memory_cluster import spawn
 
 pytestmark = pytest.mark.slow
@@ -57,11 +55,6 @@ def endpoint(etcd, monkeypatch):
 
     monkeypatch.setattr(Client, "__init__", create_as_user)
     return etcd.endpoints[0]
-
-
-def calls(etcd, method):
-    with urllib.request.urlopen(f"http://{etcd.endpoints[0]}/metrics", timeout=30) as page:
-        return int(re.search(rf'grpc_server_started_total{{grpc_method="{method}".* (\d+)', page.read().decode())[1])
 
 
 async def outlast_token(etcd, client):

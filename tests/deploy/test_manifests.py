@@ -6,7 +6,6 @@ import shlex
 import subprocess
 import tomllib
 from pathlib import Path
-from typing import Any
 
 import kubernetes_validate
 import pytest
@@ -15,16 +14,9 @@ import yaml
 from raftkv import __version__
 from raftkv._cluster.config import ServerConfig
 from raftkv_cli.root import raftkv
+from tests.deploy.manifests import DEPLOY, KUBERNETES, MANIFESTS, documents, find
 
-DEPLOY = Path(__file__).parents[2] / "deploy"
-MANIFESTS = sorted((DEPLOY / "kubernetes").glob("*.yaml"))
-KUBERNETES = ("1.29", "1.34")
-"""The oldest and the newest version whose schemas are used."""
 SCRIPTS = [DEPLOY / "backup" / "raftkv-backup", DEPLOY / "rolling" / "rolling-restart", DEPLOY / "slurm" / "training.sbatch"]
-
-
-def documents(*files: Path) -> list[dict[str, Any]]:
-    return [document for file in files for document in yaml.safe_load_all(file.read_text()) if document]
 
 
 def settings_of(arguments: list[str], **environment: str) -> ServerConfig:
@@ -33,10 +25,6 @@ def settings_of(arguments: list[str], **environment: str) -> ServerConfig:
     assert command is not None
     context = command.make_context("serve", [*arguments, *(f"--{name}={value}" for name, value in environment.items())])
     return ServerConfig(**context.params)
-
-
-def find(kind: str, name: str) -> dict[str, Any]:
-    return next(one for one in documents(*MANIFESTS) if one["kind"] == kind and one["metadata"]["name"] == name)
 
 
 @pytest.mark.parametrize("version", KUBERNETES)

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from tests.deploy import machines
+from tests.deploy.isolation import ISOLATED
 from tests.docs.pages import ROOT, blocks, examples
 from tests.etcd_clients.programs import ETCDCTL_3_4
 
-ISOLATED = ["unshare", "--net", "--pid", "--mount-proc", "--fork", "--kill-child"]
 END = "end-of-command\n"
 
 

@@ -19,7 +19,7 @@ from raftkv.errors import ConfigError
 from raftkv_chaos.command import cli as raftkv_chaos
 from raftkv_cli.root import raftkv
 from raftkv_jepsen.command import cli as raftkv_jepsen
-from tests.client.test_guide import run_program
+from tests.client.guides import run_program
 from tests.conftest import StartCluster
 from tests.docs.pages import PAGES, ROOT, blocks, examples, page_named
 from tests.docs.shell import Shell

@@ -8,7 +8,7 @@ from importlib import import_module
 import pytest
 
 from tests.docs.pages import PAGES, ROOT, blocks
-from tests.examples.test_types import is_program
+from tests.examples.programs import is_program
 from tests.harness.makefiles import MAKEFILES
 from tests.surface.surface import INTEGRATIONS, MODULES
 

@@ -11,8 +11,8 @@ import pytest
 from raftkv.client import BlockingClient
 from raftkv.embed import Member
 from raftkv.preloaded.server import PreloadedServer
+from tests.embed.jobs import job, send  # noqa: F401
 from tests.embed.leftovers import processes_with, until
-from tests.embed.test_job import job, send  # noqa: F401
 from tests.embed.user_tls import user_tls
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]

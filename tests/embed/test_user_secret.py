@@ -15,8 +15,8 @@ from raftkv.embed import Member
 from raftkv.embed.user_secret import user_secret
 from raftkv.errors import ConfigError, RaftKVError
 from raftkv.testing import Cluster
+from tests.embed.jobs import job, send  # noqa: F401
 from tests.embed.leftovers import processes_with, until
-from tests.embed.test_job import job, send  # noqa: F401
 from tests.harness.preloaded import run_raftkv
 from tests.surface.conftest import last_release  # noqa: F401
 

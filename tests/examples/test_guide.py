@@ -13,7 +13,7 @@ import pytest
 
 from raftkv.client import BlockingClient, BlockingLeadership
 from raftkv_chaos.rigs.server_cluster import ServerCluster
-from tests.client.test_guide import EXAMPLE, GUIDE
+from tests.client.guides import EXAMPLE, GUIDE
 from tests.harness.raftkv import RaftkvCluster
 
 CODE = re.compile(r"`([^`]+)`")

@@ -1,7 +1,5 @@
 """The examples, and the whole programs in the guides, have no errors for the type checkers of users."""
 
-import ast
-import builtins
 import json
 import subprocess
 import sys
@@ -10,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.docs.pages import ROOT, blocks, page_named
+from tests.examples.programs import is_program
 
 GUIDES = ("tutorial", "client")
 STANDARD = {
@@ -19,26 +18,6 @@ STANDARD = {
 }
 ANYTHING = "from typing import Any\ndef __getattr__(name: str) -> Any: ...\n"
 """The types of FastAPI for basedpyright: the real ones take it as long as everything else, and mypy checks their use."""
-
-
-def is_program(text: str) -> bool:
-    """Whether a block is a whole program: it awaits only in functions, and defines or imports all names that it uses."""
-    try:
-        compile(text, "block", "exec")
-    except SyntaxError:
-        return False
-    used, made = set(), set(dir(builtins))
-    for node in ast.walk(ast.parse(text)):
-        match node:
-            case ast.Name(name, ast.Load()):
-                used.add(name)
-            case ast.Name(name) | ast.FunctionDef(name) | ast.AsyncFunctionDef(name) | ast.arg(name):
-                made.add(name)
-            case ast.ClassDef(name) | ast.ExceptHandler(name=str(name)):
-                made.add(name)
-            case ast.alias(name, other):
-                made.add(other or name)
-    return used <= made
 
 
 @pytest.fixture(scope="module")

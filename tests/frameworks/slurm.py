@@ -1,6 +1,8 @@
 """A real Slurm with five nodes on loopback addresses, with all its files in one folder."""
 
 import os
+import re
+import shutil
 import socket
 import subprocess
 import sys
@@ -8,10 +10,25 @@ from contextlib import ExitStack, contextmanager
 from importlib.metadata import files
 from pathlib import Path
 
+import pytest
+
 from raftkv.embed.process import Process
 from raftkv.testing.ports import Ports
 from tests.torch.agents import CLOCK
 
+SCRIPT = Path(__file__).parents[2] / "deploy" / "slurm" / "training.sbatch"
+WAITS = """
+trap 'exit 0' TERM USR1
+echo "$SLURMD_NODENAME has agent $PPID and worker $$$$ in a world of $WORLD_SIZE." # torchrun halves repeated dollar signs
+until [ -s code ]; do sleep 0.2; done
+exit $(cat code)
+"""
+WITH_SLURM = [
+    pytest.mark.exhaustive,
+    pytest.mark.timeout(900),
+    pytest.mark.skipif(os.getuid() != 0, reason="this machine lacks root's privileges"),
+    pytest.mark.skipif(not shutil.which("slurmctld"), reason="needs Slurm, which make tools installs"),
+]
 NODES = ["n1", "n2", "n3", "n4", "n5"]
 PATIENCE_S = 300
 CONFIGURATION = """
@@ -100,3 +117,32 @@ def running(folder, configuration=()):
         slurm.wait_until(lambda: slurm.run("sinfo", "--noheader", "--format=%T") == "idle")
         stack.callback(slurm.cancel_all)
         yield slurm
+
+
+class WaitingJob:
+    """Its workers wait for a file with their exit code."""
+
+    def __init__(self, slurm, nodes, restarts=0, program=WAITS):
+        self.slurm, self.output = slurm, slurm.folder / "output"
+        self.output.touch()
+        options = ["--nproc-per-node=1", f"--max-restarts={restarts}", "--no-python", "sh", "-c", program]
+        self.id = slurm.run("sbatch", "--parsable", f"--nodes={nodes}", f"--output={self.output}", SCRIPT, *options)
+
+    def has_ended(self):
+        return self.slurm.state(self.id) not in {"PENDING", "RUNNING", "COMPLETING"}
+
+    def world(self, size, times=1):
+        """Waits for a world. Returns the process ids of its agents by node."""
+
+        def found():
+            return re.findall(rf"(n\d) has agent (\d+) .* of {size}\.", self.output.read_text())
+
+        self.slurm.wait_until(lambda: len(found()) >= size * times or self.has_ended())
+        assert not self.has_ended(), self.output.read_text()
+        return {node: int(pid) for node, pid in found()}
+
+    def end(self, code):
+        """Returns the number of requeues and the final state."""
+        (self.slurm.folder / "code").write_text(str(code))
+        self.slurm.wait_until(self.has_ended)
+        return self.slurm.run("squeue", "--noheader", "--states=all", "--Format=RestartCnt,State", f"--jobs={self.id}").split()

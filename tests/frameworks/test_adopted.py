@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.frameworks.test_relaunch import SCRIPT
+from tests.frameworks.relaunch import SCRIPT
 from tests.torch.adoption import Nodes
 
 COMMON = """

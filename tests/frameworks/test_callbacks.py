@@ -13,23 +13,15 @@ from transformers.trainer_callback import ExportableState
 
 import raftkv.torch.lightning
 import raftkv.torch.transformers
-from tests.frameworks import programs, tiny
+from tests.frameworks import programs
 from tests.frameworks.faults import Fault
+from tests.frameworks.observing import note_weights, rows
 from tests.frameworks.worlds import Job, Nodes
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
 HALVING = {"factor": 0.5, "patience": 0, "threshold": 0.99}
 """ReduceLROnPlateau then halves the rate at each call after its first."""
-
-
-def rows():
-    """Two workers train them in three steps."""
-    return [{"ids": 0, "inputs": inputs, "labels": labels} for inputs, labels in zip(*tiny.samples()[:24], strict=True)]
-
-
-def note_weights(model):
-    programs.note("weights", torch.cat([each.flatten() for each in model.state_dict().values()]).tolist())
 
 
 class Module(pl.LightningModule):

@@ -19,8 +19,7 @@ from raftkv_chaos.rigs.torchrun import PRELOADED, TORCHRUN, rendezvous_flags
 from tests.frameworks import programs
 from tests.frameworks.conftest import CALLER, ROOT
 from tests.frameworks.faults import die
-from tests.frameworks.test_callbacks import note_weights, rows
-from tests.frameworks.test_usual_programs import QUIET, calm_and_job
+from tests.frameworks.observing import QUIET, calm_and_job, note_weights, rows
 from tests.frameworks.worlds import LATEST, NO_TIME, PATIENCE_S, Job, Nodes, learning_rates
 from tests.torch.agents import CLOCK, AgentsOfJob
 

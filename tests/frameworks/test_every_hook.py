@@ -22,9 +22,8 @@ import raftkv.torch.transformers
 from raftkv.torch import checkpoint
 from tests.campaigns import campaign
 from tests.frameworks import programs
+from tests.frameworks.observing import QUIET, rows
 from tests.frameworks.programs import note
-from tests.frameworks.test_callbacks import rows
-from tests.frameworks.test_usual_programs import QUIET
 from tests.frameworks.worlds import REQUEUED, Job
 
 pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(campaign(600, 3600))]

@@ -2,7 +2,6 @@
 
 import os
 import re
-import signal
 import subprocess
 from pathlib import Path
 
@@ -16,27 +15,11 @@ from raftkv.training import storage
 from tests.frameworks import unshared
 from tests.frameworks.faults import die
 from tests.frameworks.programs import note
+from tests.frameworks.saves import counting, steps_in
 from tests.frameworks.worlds import Job
 from tests.harness.namespaces import needs_namespaces
 
 pytestmark = pytest.mark.filterwarnings("ignore")
-
-
-def steps_in(folder):
-    return sorted(int(each.name.split("-")[1]) for each in Path(folder).glob("step-*"))
-
-
-def counting(folder_of="saved", total=3, killed_in_save=None, notice=None, **options):
-    dist.init_process_group("gloo")
-    state = {"a": torch.zeros(1), "b": torch.zeros(1)}
-    for step in checkpoint.steps(
-        state, folder_of.format(dist.get_rank()), total=total, every=1, keep=1, generators=True, **options
-    ):
-        note("step", step)
-        if step + 1 == killed_in_save:
-            dcp.FileSystemWriter.finish = lambda *_, **__: die()
-        if step + 1 == notice:
-            signal.raise_signal(signal.SIGTERM)
 
 
 def on_small_disk(async_save):

@@ -1,115 +1,31 @@
 """A loop whose ranks read their own parts of the data keeps its number of workers within an epoch."""
 
 import os
-import pickle
-import random
 import signal
 from functools import partial
 
 import lightning.pytorch as pl
-import numpy as np
 import pytest
 import torch
 import torch.distributed as dist
-from torch.utils.data import DataLoader, DistributedSampler, IterableDataset
-from torchdata.stateful_dataloader import StatefulDataLoader
+from torch.utils.data import DataLoader
 
 import raftkv.torch.lightning
 from raftkv.torch import checkpoint
 from raftkv_chaos.rigs.torchrun import PRELOADED, TORCHRUN, rendezvous_flags
 from tests.campaigns import campaign
-from tests.frameworks import test_slurm, tiny
+from tests.frameworks import tiny
 from tests.frameworks.conftest import CALLER, ROOT
+from tests.frameworks.loops import SAMPLES, streaming
+from tests.frameworks.observing import QUIET
 from tests.frameworks.programs import note
-from tests.frameworks.slurm import running
-from tests.frameworks.test_usual_programs import QUIET
+from tests.frameworks.slurm import WAITS, WITH_SLURM, WaitingJob, running
 from tests.frameworks.worlds import ANY_SAMPLES, Job, trained
 from tests.harness.raftkv import RaftkvCluster
 from tests.torch.agents import AgentsOfJob, wait_until
 
 pytestmark = pytest.mark.filterwarnings("ignore")
-SAMPLES = 24
 REFUSAL = "each rank has its own position in the data"
-
-
-class Stream(IterableDataset):
-    def __init__(self, habit, samples):
-        self.habit = habit
-        self.samples = samples
-        self.count = 0
-
-    def index(self):
-        return self.count * dist.get_world_size() + dist.get_rank()
-
-    def __iter__(self):
-        while (index := self.index()) < self.samples:
-            self.count += 1
-            yield index
-
-    def state_dict(self):
-        rank = dist.get_rank()
-        draws = [
-            random.Random(rank).getstate(),
-            np.random.default_rng(rank).bit_generator.state,
-            np.random.RandomState(rank).get_state(),
-        ]
-        others = {
-            "": {"next": self.index()},
-            "names its file": {"file": f"part-{rank}"},
-            "has only seeds": {"seed": rank, "a": draws, "b": torch.manual_seed(rank).get_state(), "wait_s": rank / 2},
-        }
-        return {"count": self.count} | others.get(self.habit, {})
-
-    def load_state_dict(self, state):
-        self.count = state["count"]
-
-
-class ByRank(StatefulDataLoader):
-    """Saves under a key for each rank, and fails at another size, as the loader of torchtitan does."""
-
-    def state_dict(self):
-        return {f"rank_{dist.get_rank()}": pickle.dumps(super().state_dict()), "size": dist.get_world_size()}
-
-    def load_state_dict(self, state):
-        assert state["size"] == dist.get_world_size()
-        super().load_state_dict(pickle.loads(state[f"rank_{dist.get_rank()}"]))
-
-
-class Holder:
-    def __init__(self, loader):
-        self.loader = loader
-
-    def state_dict(self):
-        return {"data": self.loader.state_dict(), "tokens": 1000 + dist.get_rank()}
-
-    def load_state_dict(self, state):
-        self.loader.load_state_dict(state["data"])
-
-
-def loader_for(habit, samples):
-    if "sampler" in habit:
-        return StatefulDataLoader(range(samples), 2, sampler=DistributedSampler(range(samples)))
-    return (ByRank if habit == "has a key for each rank" else StatefulDataLoader)(Stream(habit, samples), 2)
-
-
-def streaming(habit="", notice=0, samples=SAMPLES, *, in_holder=False, trains=False):
-    dist.init_process_group("gloo")
-    model = torch.nn.parallel.DistributedDataParallel(tiny.network())
-    optimizer = torch.optim.SGD(model.parameters(), 0.01)
-    loader = loader_for(habit, samples)
-    state = checkpoint.state_of(model, optimizer, loader=Holder(loader) if in_holder else loader)
-    batches = None
-    for step in checkpoint.steps(state, "saved", total=samples // 4, every=100, generators=True):
-        batches = iter(loader) if batches is None else batches
-        indices = torch.cat([*loader]) if "whole epochs" in habit else next(batches)
-        note("samples", indices.tolist(), everywhere=True)
-        if trains:
-            optimizer.zero_grad()
-            model(tiny.samples()[indices % 320][0]).square().mean().backward()
-            optimizer.step()
-            tiny.trained(step + 1)
-        if step + 1 == notice:
-            signal.raise_signal(signal.SIGTERM)
 
 
 @pytest.mark.parametrize(
@@ -193,14 +109,14 @@ def test_a_job_that_has_lost_a_node_waits_without_a_restart_and_then_asks_for_a_
         wait_until(lambda: again.said(r"trained \d"), again)
 
 
-@pytest.mark.parametrize("is_standing", [pytest.param(each, marks=test_slurm.pytestmark) for each in (False, True)])
+@pytest.mark.parametrize("is_standing", [pytest.param(each, marks=WITH_SLURM) for each in (False, True)])
 def test_the_script_for_slurm_requeues_a_job_whose_lost_node_does_not_return(tmp_path_factory, is_standing):
     folder = tmp_path_factory.mktemp("slurm")
     limit = "python -c 'from raftkv.client import BlockingClient; BlockingClient().job().limit_sizes([2])'"
     with RaftkvCluster(folder / "cluster") as cluster, running(folder) as slurm:
         slurm.environment["TRAINING_ENDPOINTS"] = cluster.endpoints[0] if is_standing else ""
         slurm.environment["TRAINING_RDZV_CONF"] = "join_timeout=60"
-        job = test_slurm.WaitingJob(slurm, 2, restarts=3, program=limit + test_slurm.WAITS)
+        job = WaitingJob(slurm, 2, restarts=3, program=limit + WAITS)
         os.kill(job.world(2)["n2"], signal.SIGKILL)
         job.world(2, times=2)
         assert job.end(0) == ["1", "COMPLETED"], job.output.read_text()

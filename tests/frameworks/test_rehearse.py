@@ -27,8 +27,8 @@ from raftkv.torch.lightning import attach
 from raftkv_chaos.rehearse.rehearsal import CHECKS, Rehearsal, exit_status
 from raftkv_chaos.rehearse.run import Options
 from tests.frameworks import tiny
+from tests.frameworks.loops import streaming
 from tests.frameworks.programs import Script
-from tests.frameworks.test_positions import streaming
 from tests.torch.agents import Agent, agents, descendants, wait_until
 
 pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]

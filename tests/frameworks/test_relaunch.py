@@ -20,6 +20,7 @@ from raftkv.torch import checkpoint
 from raftkv.torch._loop import program
 from raftkv.training.resume import mark_succeeded
 from tests.frameworks import programs
+from tests.frameworks.relaunch import SCRIPT
 from tests.frameworks.worlds import LATEST, Job
 from tests.torch.agents import Agent, agents
 
@@ -377,17 +378,6 @@ def test_a_backup_of_a_loops_folder_resumes_beside_an_older_copy(endpoints, tmp_
     shutil.rmtree(tmp_path / "saved")
     (tmp_path / "backup").rename(tmp_path / "saved")
     assert first_step(job.run(variables=launch())) == 7
-
-
-SCRIPT = """
-import os, torch
-from raftkv.torch import checkpoint
-model = torch.nn.Linear(1, 1)
-optimizer = torch.optim.SGD(model.parameters(), float(os.environ["LR"]))
-for step in checkpoint.steps(checkpoint.state_of(model, optimizer), "saved", total=2, every=1, generators=True):
-    print(f"trained {step}.", flush=True)
-    assert step == 0 or os.environ["LR"] != "9", "diverged"
-"""
 
 
 @pytest.mark.timeout(600)

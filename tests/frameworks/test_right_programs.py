@@ -18,6 +18,7 @@ from raftkv.torch._loop.digests import Digests
 from raftkv.training.resume import manifests_in
 from tests.frameworks import programs, tiny
 from tests.frameworks.faults import Fault
+from tests.frameworks.loops import mixing_in_a_plain_for
 from tests.frameworks.programs import note
 from tests.frameworks.worlds import Job, Nodes, learning_rates, trained
 
@@ -229,19 +230,6 @@ def test_other_batches_come_with_one_warning_that_names_the_way_to_forbid_them(e
     assert [each.count("raftkv: WARNING") for each in outputs] == [0, 0, 1]
     assert "4 batches of 4 samples in a step, instead of 2 batches of 4 samples" in outputs[2]
     assert "a fixed --nnodes" in outputs[2]
-
-
-def mixing_in_a_plain_for():
-    dist.init_process_group("gloo")
-    model = DistributedDataParallel(tiny.network())
-    optimizer = torch.optim.Adam(model.parameters())
-    loader = DataLoader(tiny.samples(), batch_sampler=checkpoint.ElasticSampler(tiny.samples(), global_batch=16))
-    loop = checkpoint.steps(checkpoint.state_of(model, optimizer), "saved", total=300, every=100, loader=loader)
-    for step in loop:
-        tiny.trained(step + 1)
-        optimizer.zero_grad()
-        model(loop.batches[0][0][0].view(2, -1, 8)).sum().backward()
-        optimizer.step()
 
 
 def test_a_rehearsal_remarks_that_the_larger_world_has_failed(rehearse):

@@ -15,7 +15,7 @@ from lightning.pytorch.plugins.io import AsyncCheckpointIO, TorchCheckpointIO
 
 from raftkv.training import manifest
 from tests.frameworks import programs
-from tests.frameworks.test_kill_points import CLOCK_TICK_S, KILLED, intact, let_time_pass
+from tests.frameworks.saves import CLOCK_TICK_S, KILLED, intact, let_time_pass
 from tests.frameworks.worlds import NO_TIME, Job
 
 pytestmark = pytest.mark.filterwarnings("ignore")

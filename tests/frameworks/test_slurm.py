@@ -2,32 +2,19 @@
 
 import os
 import re
-import shutil
 import signal
 import sys
 from pathlib import Path
 
 import pytest
 
-from tests.frameworks.slurm import running
+from tests.frameworks.slurm import SCRIPT, WAITS, WITH_SLURM, WaitingJob, running
 from tests.harness.raftkv import RaftkvCluster
 from tests.torch.adoption import GLOO
 from tests.torch.recipes import recipe
 
-SCRIPT = Path(__file__).parents[2] / "deploy" / "slurm" / "training.sbatch"
 PROGRAM = Path(__file__).with_name("with_loader.py")
-WAITS = """
-trap 'exit 0' TERM USR1
-echo "$SLURMD_NODENAME has agent $PPID and worker $$$$ in a world of $WORLD_SIZE." # torchrun halves repeated dollar signs
-until [ -s code ]; do sleep 0.2; done
-exit $(cat code)
-"""
-pytestmark = [
-    pytest.mark.exhaustive,
-    pytest.mark.timeout(900),
-    pytest.mark.skipif(os.getuid() != 0, reason="this machine lacks root's privileges"),
-    pytest.mark.skipif(not shutil.which("slurmctld"), reason="needs Slurm, which make tools installs"),
-]
+pytestmark = WITH_SLURM
 
 
 def test_job_loses_no_step_by_a_requeue_on_other_nodes_or_by_its_time_limit(tmp_path_factory):
@@ -86,35 +73,6 @@ def test_unchanged_batch_script_recovers_from_a_killed_worker_only_if_it_is_adop
 
         assert submit("sbatch train.slurm") == ("FAILED", 0)
         assert submit(recipe("adopt", "sbatch", "")) == ("COMPLETED", 4)
-
-
-class WaitingJob:
-    """Its workers wait for a file with their exit code."""
-
-    def __init__(self, slurm, nodes, restarts=0, program=WAITS):
-        self.slurm, self.output = slurm, slurm.folder / "output"
-        self.output.touch()
-        options = ["--nproc-per-node=1", f"--max-restarts={restarts}", "--no-python", "sh", "-c", program]
-        self.id = slurm.run("sbatch", "--parsable", f"--nodes={nodes}", f"--output={self.output}", SCRIPT, *options)
-
-    def has_ended(self):
-        return self.slurm.state(self.id) not in {"PENDING", "RUNNING", "COMPLETING"}
-
-    def world(self, size, times=1):
-        """Waits for a world. Returns the process ids of its agents by node."""
-
-        def found():
-            return re.findall(rf"(n\d) has agent (\d+) .* of {size}\.", self.output.read_text())
-
-        self.slurm.wait_until(lambda: len(found()) >= size * times or self.has_ended())
-        assert not self.has_ended(), self.output.read_text()
-        return {node: int(pid) for node, pid in found()}
-
-    def end(self, code):
-        """Returns the number of requeues and the final state."""
-        (self.slurm.folder / "code").write_text(str(code))
-        self.slurm.wait_until(self.has_ended)
-        return self.slurm.run("squeue", "--noheader", "--states=all", "--Format=RestartCnt,State", f"--jobs={self.id}").split()
 
 
 def test_job_completes_although_a_node_has_left_one_was_killed_and_one_went_down(tmp_path_factory):

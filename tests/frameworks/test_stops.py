@@ -17,9 +17,8 @@ from raftkv_chaos.rigs.torchrun import PRELOADED, TORCHRUN, rendezvous_flags
 from tests.campaigns import campaign
 from tests.frameworks import programs
 from tests.frameworks.conftest import CALLER, ROOT
+from tests.frameworks.observing import QUIET, rows
 from tests.frameworks.programs import note
-from tests.frameworks.test_callbacks import rows
-from tests.frameworks.test_usual_programs import QUIET
 from tests.frameworks.worlds import LATEST, REQUEUED, Job
 from tests.torch.agents import AgentsOfJob
 

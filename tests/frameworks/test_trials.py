@@ -14,8 +14,8 @@ from raftkv.torch.lightning import attach
 from raftkv_chaos.rigs.torchrun import PRELOADED, TORCHRUN, rendezvous_flags
 from tests.frameworks import programs, tiny
 from tests.frameworks.conftest import CALLER, ROOT
-from tests.frameworks.test_right_programs import mixing_in_a_plain_for
-from tests.frameworks.test_usual_programs import QUIET, Gathering
+from tests.frameworks.loops import mixing_in_a_plain_for
+from tests.frameworks.observing import QUIET, Gathering
 from tests.torch.agents import AgentsOfJob, wait_until
 
 pytestmark = pytest.mark.filterwarnings("ignore")

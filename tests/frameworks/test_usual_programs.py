@@ -8,7 +8,6 @@ import lightning
 import lightning.pytorch as pl
 import pytest
 import torch
-import torch.distributed as dist
 import transformers
 from torch.utils.data import DataLoader
 
@@ -16,16 +15,11 @@ import raftkv.torch.lightning
 import raftkv.torch.transformers
 from raftkv.torch import checkpoint
 from tests.frameworks import programs, tiny
+from tests.frameworks.observing import QUIET, Gathering, calm_and_job, note_weights, rows
 from tests.frameworks.programs import note
-from tests.frameworks.test_callbacks import note_weights, rows
 from tests.frameworks.worlds import Job, learning_rates, trained
 
 pytestmark = pytest.mark.filterwarnings("ignore")
-QUIET = {"logger": False, "enable_progress_bar": False, "enable_model_summary": False}
-
-
-def calm_and_job(endpoints, folder, program, **options):
-    return [Job(endpoints, folder / name, program, **options) for name in ("calm", "disturbed")]
 
 
 # --- Lightning
@@ -254,13 +248,6 @@ def test_an_early_stop_holds_although_only_the_best_checkpoint_is_left(endpoints
 
 
 # --- keep_batch_size
-
-
-class Gathering(programs.Network):
-    def forward(self, ids, inputs, labels=None):
-        if dist.is_initialized():
-            dist.all_gather([torch.empty_like(ids) for _ in range(dist.get_world_size())], ids)
-        return super().forward(ids, inputs, labels)
 
 
 def gathering(framework, **faults):

@@ -14,7 +14,7 @@ import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.pb.rendezvous import CLOSED, DONE, SUCCEEDED
-from tests.client.test_guide import DOCS, EXAMPLE
+from tests.client.guides import DOCS, EXAMPLE
 from tests.harness.raftkv import RaftkvCluster
 
 pytestmark = pytest.mark.jax

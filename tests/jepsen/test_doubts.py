@@ -6,8 +6,8 @@ from datetime import UTC, datetime
 import pytest
 
 from raftkv_jepsen.command import run
-from raftkv_jepsen.models import Model
 from raftkv_jepsen.testing import HistoryError, ModelError, Recorder, check_history, write_report
+from tests.jepsen.stack import Stack
 
 TYPO = AttributeError("'Redis' object has no attribute 'gte'")
 
@@ -25,20 +25,6 @@ def recorded(*calls, no_effect=()):
 
 def validity(model, *calls):
     return check_history(recorded(*calls).history(), model).validity
-
-
-class Stack(Model):
-    def initial(self):
-        return ()
-
-    def action(self, operation):
-        return operation.f, operation.argument if operation.f == "push" else operation.outcome, operation.end is None
-
-    def step(self, state, action):
-        f, value, is_open = action
-        if f == "push":
-            return [(*state, value)]
-        return [state[:-1]] if is_open or state[-1:] == (value,) else []
 
 
 class StackOfText(Stack):

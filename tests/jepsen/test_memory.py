@@ -7,7 +7,7 @@ import pytest
 
 from raftkv._runtime.memory import available_bytes
 from raftkv_jepsen.testing import check_history, load_history
-from tests.jepsen.test_doubts import Stack
+from tests.jepsen.stack import Stack
 
 MODEL = """
 from raftkv_jepsen.models import Model

@@ -2,7 +2,6 @@
 
 import os
 import re
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -11,23 +10,15 @@ import kubernetes_validate
 import pytest
 import yaml
 
-from tests.deploy.test_manifests import DEPLOY, KUBERNETES
-from tests.deploy.test_production import ISOLATED
+from tests.deploy.manifests import DEPLOY, KUBERNETES
+from tests.kubernetes.chart import CHART, INSECURE, RESTORE, SECURE, helm, run_pods
 from tests.kubernetes.control_plane import PROGRAMS
 
-CHART = DEPLOY / "helm" / "raftkv"
-SECURE = "--set=tls.secretName=certificates,auth.rootPasswordSecretName=root"
-INSECURE = "--set=insecure=true"
 BACKUP = "--set=backup.enabled=true"
-RESTORE = "--set=replicas=1,restore.snapshot=chosen.snapshot"
 PLACED = (
     "--set=replicas=5,storage.className=fast,backup.className=slow,nodeSelector.disk=ssd,tolerations[0].operator=Exists,"
     "image.pullSecrets[0].name=registry,oneMemberPerMachine=false,extraArgs[0]=--quota-backend-bytes=8GiB"
 )
-
-
-def helm(*arguments):
-    return subprocess.run([f"{PROGRAMS}/helm", *arguments], capture_output=True, text=True, check=False, timeout=100)
 
 
 def rendered(*values):
@@ -38,20 +29,6 @@ def rendered(*values):
 
 def objects(*values):
     return [each for each in yaml.safe_load_all(rendered(*values)) if each]
-
-
-def run_pods(folder, scenario):
-    """Returns the output of a scenario of pods.py."""
-    if not shutil.which("ip"):
-        pytest.skip("needs iproute2")
-    if subprocess.run([*ISOLATED, "true"], check=False).returncode:
-        pytest.skip("this machine lacks root's privileges or namespaces")
-    with (folder / "output").open("w") as output:
-        command = [*ISOLATED, sys.executable, "-m", "tests.kubernetes.pods", folder, scenario]
-        code = subprocess.call(command, cwd=DEPLOY.parent, stdout=output, stderr=output, timeout=240)
-    printed = (folder / "output").read_text()
-    assert code == 0, printed
-    return printed
 
 
 def test_the_plain_manifests_are_rendered_from_the_chart(tmp_path):

@@ -7,10 +7,10 @@ import subprocess
 import pytest
 import yaml
 
-from tests.deploy.test_manifests import DEPLOY, documents, find
+from tests.deploy.manifests import DEPLOY, documents, find
 from tests.docs.pages import ROOT, blocks
+from tests.kubernetes.chart import CHART, INSECURE, helm, run_pods
 from tests.kubernetes.control_plane import PROGRAMS
-from tests.kubernetes.test_chart import CHART, INSECURE, helm, run_pods
 
 pytestmark = pytest.mark.exhaustive
 

@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from tests.kubernetes.test_chart import CHART, INSECURE, RESTORE, SECURE, helm
+from tests.kubernetes.chart import CHART, INSECURE, RESTORE, SECURE, helm
 
 pytestmark = pytest.mark.exhaustive
 

@@ -253,3 +253,19 @@ async def cancelled(task: asyncio.Task[Any]) -> None:
 def spawn[T](work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Starts a task that the scenario awaits or cancels."""
     return asyncio.get_running_loop().create_task(work)
+
+
+def delay(sessions, method, *, before=0.0, after=0.0, skip=0, times=1):
+    """Delays some calls of a method, `before` or `after` the cluster executes them."""
+    store, calls = kv_of(sessions), []
+    prompt = getattr(store, method)
+
+    async def delayed(request):
+        calls.append(request)
+        late = skip < len(calls) <= skip + times
+        await asyncio.sleep(before * late)
+        response = await prompt(request)
+        await asyncio.sleep(after * late)
+        return response
+
+    setattr(store, method, delayed)

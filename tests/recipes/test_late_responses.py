@@ -10,7 +10,7 @@ from raftkv.recipes.lock import Lock
 from raftkv.recipes.party import Party
 from raftkv.recipes.queue import Queue
 from raftkv.recipes.semaphore import Semaphore
-from tests.recipes.memory_cluster import client, kv_of, settle, simulate
+from tests.recipes.memory_cluster import client, delay, kv_of, settle, simulate
 
 TTL = 4
 BLOCKS = {
@@ -20,22 +20,6 @@ BLOCKS = {
     "double barrier": lambda sessions: DoubleBarrier(sessions, "x", 1, ttl=TTL),
     "queue": lambda sessions: Queue(sessions, "x", ttl=TTL).take(),
 }
-
-
-def delay(sessions, method, *, before=0.0, after=0.0, skip=0, times=1):
-    """Delays some calls of a method, `before` or `after` the cluster executes them."""
-    store, calls = kv_of(sessions), []
-    prompt = getattr(store, method)
-
-    async def delayed(request):
-        calls.append(request)
-        late = skip < len(calls) <= skip + times
-        await asyncio.sleep(before * late)
-        response = await prompt(request)
-        await asyncio.sleep(after * late)
-        return response
-
-    setattr(store, method, delayed)
 
 
 @pytest.mark.parametrize("late", [{"before": TTL + 1}, {"after": TTL + 1}], ids=["request", "response"])

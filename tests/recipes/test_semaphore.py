@@ -12,8 +12,7 @@ from raftkv.recipes.requests import put, txn
 from raftkv.recipes.semaphore import MAX_COUNT, Semaphore
 from raftkv.recipes.session import LeaseOptions
 from raftkv.recipes.slot_keys import Holder, holder_of, limit_key
-from tests.recipes.memory_cluster import ROUND_TRIP_S, cancelled, client, kv_of, settle, simulate, spawn
-from tests.recipes.test_late_responses import delay
+from tests.recipes.memory_cluster import ROUND_TRIP_S, cancelled, client, delay, kv_of, settle, simulate, spawn
 
 
 def run(scenario, clients=1, seed=1):

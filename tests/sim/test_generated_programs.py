@@ -23,29 +23,17 @@ from raftkv.recipes.work import Block, Work
 from raftkv.testing import Cluster
 from raftkv_chaos.sim.programs.command import explore, programs
 from raftkv_chaos.sim.programs.drawing import MODELS, draw_program
-from raftkv_chaos.sim.programs.program import Fault, Program, Script, Step
+from raftkv_chaos.sim.programs.program import Fault, Program, Script
 from raftkv_chaos.sim.programs.simulated import simulate
 from raftkv_chaos.sim.programs.threaded import run_on_threads
 from tests.campaigns import campaign
+from tests.sim.programs import finds, found_in, later, program_of, step
 
 EXCUSED = {
     "only the client calls it": {"Signal.set", "Signal.clear", "Signal.remove_callback"},
     "it only converts a value": {"Token.encode", "Token.decode", "Failure.encode", "Failure.decode"},
     "the method of Held does the same": {"Token.guard", "Token.verify", "RecipeMethods.verify"},
 }
-
-
-def program_of(recipe, *scripts, **options):
-    return Program(0, recipe, options, 1, (0.0,), tuple(Script(0, True, tuple(steps)) for steps in scripts), ())
-
-
-def step(action, body=None, **options):
-    return Step(hash(action), action, options, body)
-
-
-def found_in(program):
-    violation = simulate(program).violation
-    return violation and violation.found_by
 
 
 def public_methods():
@@ -145,10 +133,6 @@ def plant_unguarded_release(monkeypatch):
         )
 
     monkeypatch.setattr(Callers, "to_release", to_release)
-
-
-def later(seconds, *steps):
-    return [step("work", seconds=seconds), *steps]
 
 
 def in_block(*steps, clean_up=0):
@@ -390,11 +374,6 @@ def test_a_cache_that_opens_just_before_an_outage_still_follows_the_cluster():
     program = replace(program_of("tree_cache", steps), delays_s=(0.03,))
     opens_at_s = next(float(line.split()[0]) for line in simulate(program).trace if "open returns" in line)
     assert "TreeCache.get returns b'value'" in "".join(simulate(with_crash(program, opens_at_s)).trace)
-
-
-def finds(found_by, recipe):
-    drawn = (replace(draw_program(seed, [recipe]), faults=(), nodes=1) for seed in range(100))
-    return any(each.violation and each.violation.found_by == found_by for each in map(simulate, drawn))
 
 
 @pytest.mark.parametrize(

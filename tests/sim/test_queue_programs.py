@@ -7,7 +7,7 @@ from raftkv.recipes.producer import Producer
 from raftkv.recipes.queue_job import Job
 from raftkv.recipes.queue_keys import QueueKeys, item_name
 from raftkv.recipes.requests import delete
-from tests.sim.test_generated_programs import finds, found_in, later, program_of, step
+from tests.sim.programs import finds, found_in, later, program_of, step
 
 
 def plant_unfenced_put(monkeypatch):

@@ -7,7 +7,7 @@ import sys
 from tests.campaigns import campaign
 from tests.server.state.jobs.reworded import reworded
 from tests.surface.releases import ROOT, environment_of
-from tests.surface.test_job_rules import WidestLog
+from tests.surface.widest_log import WidestLog
 
 NEW_IN_UNICODE = "\U00011f50.\U0001fa77\U0001fae9"
 """A digit and a symbol of Unicode 15, and a symbol of 16."""

@@ -9,7 +9,7 @@ from raftkv.errors import WatchCompactedError, WriteTooCostlyError
 from raftkv.pb.update import Change
 from raftkv.tcpstore import batcher, gloo_addresses, protocol
 from raftkv.tcpstore.protocol import Query, Request
-from tests.tcpstore.test_shared_requests import Recorded, endpoint  # noqa: F401
+from tests.tcpstore.recorded import Recorded, endpoint  # noqa: F401
 from tests.tcpstore.wire_client import connected
 
 

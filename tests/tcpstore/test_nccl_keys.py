@@ -17,7 +17,7 @@ from raftkv.tcpstore.key_watches import MANY_KEYS
 from raftkv.tcpstore.nccl_keys import MAX_DEFERRED, MAX_NAME_BYTES, TraceKeys
 from raftkv.tcpstore.protocol import Query
 from raftkv_chaos.sim.machine.loop import VirtualLoop
-from tests.tcpstore.test_shared_requests import Recorded, commit
+from tests.tcpstore.recorded import Recorded, commit
 from tests.tcpstore.wire_client import WireClient, connected
 
 START = b"/default_pg/0//cuda//NCCL_0_trace_start"

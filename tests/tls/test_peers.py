@@ -15,7 +15,7 @@ from raftkv.server.peer.greeting import LocalNode
 from raftkv.server.peer.tcp import MAX_INBOUND, TcpTransport
 from raftkv.server.raft.messages import Heartbeat
 from tests.harness.certificates import Authority, Pair
-from tests.server.peer.test_tcp import SNAPSHOT, Inbox, rows
+from tests.server.peer.nodes import SNAPSHOT, Inbox, rows
 
 SECONDS = 30.0
 BEAT = Heartbeat(1, 2, 1, 0)

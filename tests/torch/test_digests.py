@@ -12,7 +12,7 @@ from raftkv.errors import ConfigError
 from raftkv.torch._loop.digests import Digests, digest_of, verify
 from raftkv.torch._loop.verified_state import VerifiedState
 from raftkv.torch.checkpoint import state_of
-from tests.torch.test_loading import Training, Wrapper
+from tests.torch.trainings import Training, Wrapper
 
 pytestmark = pytest.mark.filterwarnings("ignore:torch.distributed is", "ignore:TypedStorage")
 

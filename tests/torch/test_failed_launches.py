@@ -12,7 +12,7 @@ import pytest
 from raftkv.embed.process import Process
 from tests.embed.leftovers import kill_all
 from tests.harness.namespaces import needs_namespaces
-from tests.torch.test_embedded_hosts import Hosts, _inside, _shell
+from tests.torch.hosts import Hosts, _inside, _shell
 
 pytestmark = [
     needs_namespaces,

@@ -10,8 +10,8 @@ from raftkv.pb import rpc
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.torchrun import rendezvous_flags
 from tests.surface.conftest import last_release  # noqa: F401  # a fixture
+from tests.surface.load import OPTIONS, WHILE_DOWN, Load, check, lead
 from tests.surface.releases import ROOT, environment_of, process_of
-from tests.surface.test_rolling_upgrade import OPTIONS, WHILE_DOWN, Load, check, lead
 from tests.torch.agents import Agent, agents
 
 PROGRAM = Path(__file__).parent / "programs/resumed_across_releases.py"

@@ -21,7 +21,7 @@ from raftkv.errors import AuthFailedError
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
-from tests.server.node.test_stacks import takers
+from tests.server.node.signal_masks import takers
 
 SECRETS = ("s3cret-value", "s3cret-password", "s3cret-key")
 TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"

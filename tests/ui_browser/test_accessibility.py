@@ -6,7 +6,7 @@ from playwright.sync_api import expect
 from tests.harness.raftkv import RaftkvCluster
 from tests.ui_browser.accessibility import findings, focus_is_visible, focused
 from tests.ui_browser.conftest import OpenPage
-from tests.ui_browser.test_views import VIEWS
+from tests.ui_browser.pages import VIEWS
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])

@@ -10,10 +10,8 @@ from raftkv.client import BlockingClient
 from tests.harness.raftkv import RaftkvCluster
 from tests.ui_browser.conftest import PICTURES
 from tests.ui_browser.gateway import Gateway
-from tests.ui_browser.test_views import VIEWS
+from tests.ui_browser.pages import TOO_WIDE, VIEWS
 
-TOO_WIDE = """[...document.querySelectorAll('.scroll, html')].filter((one) => one.scrollWidth > one.clientWidth)
-    .map((one) => `${one.ariaLabel}: ${one.scrollWidth} of ${one.clientWidth}`)"""
 AS_IN_PRODUCTION = """for (const row of document.querySelectorAll('[aria-label="Members of the cluster"] tbody tr')) {
     const texts = ['raftkv-0.eu-west-1.example.org (this member)', null, '1,234', '1,234,567,890', '12,345', '120 ms', null, '120 ms',
         '123,456', '999.9 MiB', '999.9 MiB', 'silent 59 min 59 s'];

@@ -5,12 +5,13 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import Page, expect
+from playwright.sync_api import expect
 
 from tests.harness.raftkv import RaftkvCluster
 from tests.ui_browser.accessibility import findings
 from tests.ui_browser.conftest import PICTURES, OpenPage
 from tests.ui_browser.gateway import Gateway, b64, for_url
+from tests.ui_browser.pages import sign_in
 from tests.ui_browser.seeds import enable_auth
 
 
@@ -23,12 +24,6 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RaftkvCluster]
         gateway.put("other", "not hers")
         enable_auth(gateway, "jobs/")
         yield cluster
-
-
-def sign_in(page: Page, user: str, password: str) -> None:
-    page.get_by_label("User").fill(user)
-    page.get_by_label("Password").fill(password)
-    page.keyboard.press("Enter")
 
 
 def test_nobody_sees_anything_before_signing_in(open_page: OpenPage, guarded: RaftkvCluster) -> None:

@@ -15,9 +15,8 @@ from tests.harness.raftkv import RaftkvCluster
 from tests.harness.recipes_in_use import recipes_in_use
 from tests.ui_browser.conftest import PICTURES, OpenPage
 from tests.ui_browser.gateway import Gateway, for_url
+from tests.ui_browser.pages import TOO_WIDE, sign_in
 from tests.ui_browser.seeds import SETTINGS, enable_auth, furnish, join
-from tests.ui_browser.test_cluster_page import TOO_WIDE
-from tests.ui_browser.test_login import sign_in
 
 PATIENCE_MS = 30_000
 PAIR = {**SETTINGS, "min_nodes": 2, "max_nodes": 2}

@@ -11,26 +11,10 @@ from tests.harness.lighthouse import ask
 from tests.harness.raftkv import RaftkvCluster
 from tests.harness.recipes_in_use import recipes_in_use
 from tests.ui_browser.conftest import PICTURES, OpenPage
-from tests.ui_browser.gateway import Gateway, for_url
+from tests.ui_browser.gateway import Gateway
+from tests.ui_browser.pages import VIEWS
 from tests.ui_browser.seeds import SETTINGS, join
 
-VIEWS = {
-    "cluster": "fsync p99",
-    "keys": "greeting",
-    f"keys?key={for_url('greeting')}": "Changed at revision",
-    f"keys?key={for_url('app/secret')}": "48 B",
-    "leases": "Remaining",
-    "locks": "checkpoint-writer",
-    f"lock?name={for_url('checkpoint-writer/')}": "holds",
-    "jobs": "llama-70b",
-    "job?name=mnist": "weights-are-there",
-    "machines": "gpu-3 failed: CUDA error",
-    "quorums": "mnist",
-    "quorum?name=mnist": "http://left:1",
-    "space": "runs/",
-    "clients": "127.0.0.1:",
-    "events": "leads in term",
-}
 LOOKS = {"light": ("light", 1360), "dark": ("dark", 1360), "narrow": ("light", 400)}
 
 

@@ -15,6 +15,7 @@ from raftkv.server.http2.server import GrpcServer
 from raftkv.server.metrics.calls import CallCounts
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 
+OF_THE_CLUSTER = ("cluster_id", "member_id", "raft_term")
 LOOPBACK = "127.0.0.1"
 MAX_MESSAGE_BYTES = 100_000
 StartGateway = Callable[..., Awaitable["Running"]]
@@ -160,3 +161,12 @@ class Running:
     async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Opens a connection for requests that an HTTP client would not send."""
         return await asyncio.open_connection(LOOPBACK, self.port)
+
+
+def without_identity(value: Any) -> Any:
+    """Removes values that differ between clusters."""
+    if isinstance(value, dict):
+        return {name: without_identity(part) for name, part in value.items() if name not in OF_THE_CLUSTER}
+    if isinstance(value, list):
+        return [without_identity(part) for part in value]
+    return value

@@ -21,12 +21,12 @@ from tests.conformance.generator import Generator
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
 from tests.server.gateway.plain import Json, Plain
+from tests.server.gateway.running import without_identity
 
 pytestmark = pytest.mark.slow
 
 REQUESTS = campaign(150, 400)
 BROKEN = campaign(500, 1500)
-OF_THE_CLUSTER = ("cluster_id", "member_id", "raft_term")
 
 
 @pytest.fixture
@@ -34,15 +34,6 @@ def both(start_cluster: StartCluster) -> Iterator[tuple[Plain, Plain]]:
     clusters = start_cluster(EtcdCluster, options={"unsafe-no-fsync": "true"}), start_cluster(RaftkvCluster)
     with Plain(clusters[0].endpoints[0]) as etcd, Plain(clusters[1].endpoints[0]) as raftkv:
         yield etcd, raftkv
-
-
-def without_identity(value: Any) -> Any:
-    """Removes values that differ between clusters."""
-    if isinstance(value, dict):
-        return {name: without_identity(part) for name, part in value.items() if name not in OF_THE_CLUSTER}
-    if isinstance(value, list):
-        return [without_identity(part) for part in value]
-    return value
 
 
 def shape(value: Any) -> Any:

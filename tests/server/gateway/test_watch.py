@@ -11,8 +11,7 @@ import pytest
 from raftkv_chaos.rigs.etcd import ETCD, EtcdCluster
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
-from tests.server.gateway.running import KEEP_ALIVE, StartGateway
-from tests.server.gateway.test_beside_etcd import without_identity
+from tests.server.gateway.running import KEEP_ALIVE, StartGateway, without_identity
 
 WATCH = "/v3/watch"
 FOREVER = aiohttp.ClientTimeout(total=30)

@@ -10,8 +10,8 @@ from raftkv._net.wire import frame_message
 from raftkv.pb.rpc import PutRequest
 from raftkv.server.http2 import frames
 from tests.campaigns import campaign
+from tests.server.http2.connected import Connected
 from tests.server.http2.echo import SERVICE, Echo
-from tests.server.http2.test_protocol import Connected
 from tests.server.http2.wire import REQUEST, block
 
 METHODS = ("Unary", "Future", "Later", "Now", "Down", "Up", "Both", "Nothing")

@@ -9,7 +9,7 @@ from raftkv.server.http2.frames import ErrorCode, SettingId
 from raftkv.server.http2.options import ServerOptions
 from tests.growth import assert_linear
 from tests.server.http2.raw import RawClient, request_headers
-from tests.server.http2.test_overload import BODY, load_of, until
+from tests.server.http2.running import BODY, load_of, until
 from tests.server.http2.wire import Wire, data, headers, request
 
 OPTIONS = ServerOptions(max_concurrent_streams=10_000)

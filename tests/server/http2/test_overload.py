@@ -13,28 +13,14 @@ from raftkv._net.wire import frame_message, frame_prefix
 from raftkv.errors import Code
 from raftkv.pb.rpc import PutRequest
 from raftkv.server.http2 import frames
-from raftkv.server.http2.limits import ServerLoad
 from raftkv.server.http2.protocol import MAX_UNSENT_BYTES
 from tests.server.http2.echo import SERVICE
 from tests.server.http2.raw import RawClient, request_headers
-from tests.server.http2.running import LOOPBACK, SECONDS, Running, StartServer
-from tests.server.http2.test_server import client_tls, server_tls
+from tests.server.http2.running import BODY, LOOPBACK, SECONDS, Running, StartServer, client_tls, load_of, server_tls, until
 from tests.server.http2.wire import headers
 
 TOO_MANY = (Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
-BODY = frame_message(PutRequest(value=b"hello").SerializeToString())
 WAIT = frame_message(PutRequest(key=b"wait", value=b"w").SerializeToString())
-
-
-def load_of(running: Running) -> ServerLoad:
-    return running.server._shared.load
-
-
-async def until(condition: Any) -> None:
-    """Runs the event loop until the condition holds."""
-    async with asyncio.timeout(SECONDS):
-        while not condition():  # noqa: ASYNC110 (there is no event for what a client cannot see)
-            await asyncio.sleep(0.001)
 
 
 async def test_calls_above_the_limit_for_all_connections_are_rejected(start: StartServer) -> None:

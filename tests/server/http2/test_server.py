@@ -3,46 +3,23 @@
 import asyncio
 import ssl
 from contextlib import suppress
-from pathlib import Path
 
 import grpc
 import pytest
 from aiohttp import ClientSession, TCPConnector, web
 from structlog.testing import capture_logs
 
-from raftkv._cluster.tls import ServerTLS, TLSSettings
 from raftkv._net.wire import frame_message
 from raftkv.errors import Code, ConfigError
 from raftkv.pb.rpc import PutRequest
 from raftkv.server.http2 import GrpcServer, ServerOptions, frames
-from tests.harness.certificates import trusting
 from tests.server.http2.echo import SERVICE, Echo
 from tests.server.http2.raw import RawClient, request_headers
-from tests.server.http2.running import LOOPBACK, SECONDS, Client, StartServer
+from tests.server.http2.running import CERTIFICATES, LOOPBACK, SECONDS, Client, StartServer, client_tls, server_tls
 from tests.server.http2.wire import parse
 
-CERTIFICATES = Path(__file__).parent / "certificates"
 BODY = frame_message(PutRequest(value=b"hello").SerializeToString())
 WAIT = frame_message(PutRequest(key=b"wait", value=b"w").SerializeToString())
-
-
-def server_tls(*, ask_client: bool = False) -> ServerTLS:
-    return ServerTLS(
-        TLSSettings(
-            cert_file=CERTIFICATES / "server.pem",
-            key_file=CERTIFICATES / "server.key.pem",
-            trusted_ca_file=CERTIFICATES / "authority.pem" if ask_client else None,
-        )
-    )
-
-
-def client_tls(*protocols: str, certificate: bool = False) -> ssl.SSLContext:
-    context = trusting(CERTIFICATES / "authority.pem")
-    if protocols:
-        context.set_alpn_protocols(list(protocols))
-    if certificate:
-        context.load_cert_chain(CERTIFICATES / "client.pem", CERTIFICATES / "client.key.pem")
-    return context
 
 
 async def hello(request: web.BaseRequest) -> web.Response:

@@ -5,9 +5,7 @@ import pytest
 from raftkv.client import BlockingClient
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
-from tests.server.node.test_other_histories import EXIT_S, keys, lose, start
-
-AUTO = "--initial-cluster-state=auto"
+from tests.server.node.starts import AUTO, EXIT_S, keys, lose, start, wait_for_line
 
 
 @pytest.fixture
@@ -22,11 +20,6 @@ def cluster(tmp_path):
         yield cluster
     finally:
         cluster.stop()
-
-
-def wait_for_line(cluster, nodes, text):
-    for node in nodes:
-        cluster.wait_until(lambda node=node: text in node.log.read_text(), text, watched=node, timeout_s=EXIT_S)
 
 
 def test_new_majority_waits_for_the_member_that_is_down(cluster):

@@ -7,26 +7,9 @@ import pytest
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.calls import Failure
 from tests.harness.raftkv import RaftkvCluster
+from tests.server.node.starts import EXIT_S, keys, lose, start
 
-EXIT_S = 30.0
 REJECTED = "members have different histories and reject each other"
-
-
-def start(cluster, node, *flags):
-    """Starts a node with more flags than the cluster's; of two equal ones the last counts."""
-    node.process = cluster.process_type(node.name, [*cluster._command(node), *flags], log=node.log)
-    node.start()
-
-
-def lose(*nodes):
-    for node in nodes:
-        node.process.end()
-        shutil.rmtree(node.data)
-
-
-def keys(node):
-    response = node.caller.ask(rpc.RangeRequest(key=b"\0", range_end=b"\0", keys_only=True, serializable=True))
-    return [row.key for row in response.kvs]
 
 
 def form_a_second_cluster(cluster):

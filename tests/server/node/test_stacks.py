@@ -4,7 +4,6 @@ import os
 import re
 import signal
 import sys
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ from raftkv._net import dns
 from raftkv.server.node.removal import INSTANCE
 from tests.harness.raftkv import RaftkvCluster
 from tests.server.node.hanging_server import BEGUN
+from tests.server.node.signal_masks import takers
 
 SCRIPT = Path(__file__).with_name("hanging_server.py")
 
@@ -43,17 +43,6 @@ def test_each_signal_shows_where_a_member_hangs(start_cluster, hang):
         node.process.send_signal(signal.SIGUSR1)
         wait_for_stacks(cluster, hang.removesuffix("_in_a_thread"), count)
     node.kill()
-
-
-def takers(node):
-    """Returns the ids of the threads that do not block SIGUSR1."""
-    threads = []
-    for status in Path(f"/proc/{node.process.pid}/task").glob("*/status"):
-        with suppress(OSError):  # it has ended
-            mask = int(re.search(r"SigBlk:\s(\w+)", status.read_text())[1], 16)
-            if not mask & 1 << signal.SIGUSR1 - 1:
-                threads.append(int(status.parent.name))
-    return threads
 
 
 def test_the_loop_is_interrupted_while_its_stack_is_read(start_cluster):

@@ -21,8 +21,7 @@ from raftkv.server.storage.rocks import RocksEngine
 from raftkv_chaos.rigs.calls import Failure
 from tests.cli.commands import raftkv
 from tests.harness.raftkv import RaftkvCluster
-from tests.server.node.test_first_start import AUTO, wait_for_line
-from tests.server.node.test_other_histories import EXIT_S, keys, lose, start
+from tests.server.node.starts import AUTO, EXIT_S, keys, lose, start, wait_for_line
 
 pytestmark = pytest.mark.slow
 

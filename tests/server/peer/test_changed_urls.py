@@ -15,7 +15,7 @@ from raftkv.server.raft.messages import Heartbeat
 from tests.harness.certificates import Authority
 from tests.harness.preloaded import PreloadedProcess
 from tests.harness.raftkv import RaftkvCluster
-from tests.server.peer.test_tcp import Inbox, exchange
+from tests.server.peer.nodes import Inbox, exchange
 
 OLD_URL = "https://127.0.0.2:1"
 """Not a host of the usual certificates."""

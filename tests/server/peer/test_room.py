@@ -17,7 +17,7 @@ from raftkv_chaos.rigs.leases import Leases
 from raftkv_chaos.rigs.replicas import simulate
 from tests.campaigns import campaign
 from tests.harness.raftkv import RaftkvCluster
-from tests.server.peer.test_tcp import exchange, pair
+from tests.server.peer.nodes import exchange, pair
 
 MIB = 1024 * 1024
 

@@ -13,7 +13,7 @@ from raftkv.pb import raft as pb
 from raftkv.server.peer import greeting
 from raftkv.server.peer.framing import pack
 from raftkv.server.peer.rpc import PeerMethod, PeerRequest, PeerResponse
-from tests.server.peer.test_tcp import END, SECONDS, SNAPSHOT, Node, exchange, pair
+from tests.server.peer.nodes import END, SECONDS, SNAPSHOT, Node, exchange, pair
 
 PROBE = PeerRequest(1, 2, 1, PeerMethod.PROBE, b"")
 

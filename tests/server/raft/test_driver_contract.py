@@ -9,7 +9,7 @@ from raftkv.server.raft import Config, MemoryLog, ProgressState, Raft, RaftRole
 from raftkv.server.raft.leader import DISK_STALL_ELECTION_TIMEOUTS
 from raftkv.server.raft.messages import Append, EntryKind, HardState, Heartbeat, Membership, Propose, Vote, VoteReply
 from raftkv_chaos.rigs.raft_cluster import RaftCluster, log_of
-from tests.server.raft.test_paper_elections import run, sent
+from tests.server.raft.steps import run, sent
 
 NORMAL = EntryKind.NORMAL
 

@@ -3,27 +3,11 @@
 import pytest
 
 from raftkv.server.raft import RaftRole
-from raftkv.server.raft.messages import NO_NODE, Append, Heartbeat, Membership, Message, TimeoutNow, Vote, VoteReply
+from raftkv.server.raft.messages import NO_NODE, Append, Heartbeat, Membership, TimeoutNow, Vote, VoteReply
 from raftkv_chaos.rigs.raft_cluster import RaftCluster
+from tests.server.raft.steps import responses, run, sent
 
 ELECTION_TICKS = 10
-
-
-def sent(cluster: RaftCluster, kind: type[Message]) -> list[Message]:
-    return [message for message in cluster.network if isinstance(message, kind)]
-
-
-def run(cluster: RaftCluster, node: int) -> None:
-    """Runs one server until it is idle. Its messages are not delivered."""
-    while cluster[node].has_ready() or cluster.servers[node].in_flight is not None:
-        cluster.turn(node)
-        cluster.sync(node)
-
-
-def responses(cluster: RaftCluster, node: int, message: Message) -> list[Message]:
-    cluster[node].step(message)
-    run(cluster, node)
-    return [cluster.network.popleft() for _ in range(len(cluster.network))]
 
 
 def test_servers_start_as_followers() -> None:

@@ -18,8 +18,7 @@ from raftkv.server.raft.messages import (
     VoteReply,
 )
 from raftkv_chaos.rigs.raft_cluster import RaftCluster, log_of
-from tests.server.raft.test_paper_elections import responses, run, sent
-from tests.server.raft.test_paper_replication import exchange
+from tests.server.raft.steps import exchange, responses, run, sent
 
 ADD_VOTER, ADD_LEARNER, REMOVE = ChangeKind
 ELECTION_TICKS = 10

@@ -7,8 +7,7 @@ from raftkv.server.raft import RaftRole
 from raftkv.server.raft.follower import READ_ELECTION_TIMEOUTS
 from raftkv.server.raft.messages import Append, Heartbeat, HeartbeatReply, ReadIndex, ReadIndexReply, VoteReply
 from raftkv_chaos.rigs.raft_cluster import RaftCluster
-from tests.server.raft.test_paper_elections import run, sent
-from tests.server.raft.test_paper_replication import exchange
+from tests.server.raft.steps import exchange, run, sent
 
 ELECTION_TICKS = 10
 

@@ -6,28 +6,13 @@ from raftkv.server.raft import ProgressState, RaftRole
 from raftkv.server.raft.messages import (
     Append,
     AppendReply,
-    Entry,
-    EntryKind,
     Heartbeat,
     InstallSnapshot,
     Membership,
     SnapshotMetadata,
 )
 from raftkv_chaos.rigs.raft_cluster import RaftCluster, log_of
-from tests.server.raft.test_paper_elections import responses, run, sent
-
-
-def entry(index: int, term: int, data: bytes = b"x") -> Entry:
-    return Entry(index, term, EntryKind.NORMAL, data)
-
-
-def exchange(cluster: RaftCluster, source: int, target: int) -> None:
-    """Delivers the messages between two servers, in both directions."""
-    for message in cluster.take(source, target):
-        cluster.deliver(message)
-    run(cluster, target)
-    for message in cluster.take(target, source):
-        cluster.deliver(message)
+from tests.server.raft.steps import entry, exchange, responses, run, sent
 
 
 def test_leader_first_commits_an_entry_of_its_own_term() -> None:

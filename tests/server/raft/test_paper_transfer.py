@@ -6,7 +6,7 @@ from raftkv.errors import ProposalDroppedError, TransferDroppedError
 from raftkv.server.raft import RaftRole
 from raftkv.server.raft.messages import EntryKind, TimeoutNow, Vote
 from raftkv_chaos.rigs.raft_cluster import RaftCluster
-from tests.server.raft.test_paper_elections import run, sent
+from tests.server.raft.steps import run, sent
 
 ELECTION_TICKS = 10
 

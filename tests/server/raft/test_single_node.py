@@ -29,7 +29,7 @@ from raftkv.server.raft.messages import (
     VoteReply,
 )
 from raftkv.server.raft.progress import Inflights
-from tests.server.raft.test_paper_replication import entry
+from tests.server.raft.steps import entry
 
 THREE = Membership((1, 2, 3))
 TERM = 5

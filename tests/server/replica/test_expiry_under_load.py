@@ -14,8 +14,7 @@ from raftkv.server.state.auth.store import AuthInfo
 from raftkv_chaos.rigs import replicas
 from raftkv_chaos.rigs.leases import Leases
 from raftkv_chaos.rigs.replicas import simulate
-from tests.server.state.auth.test_replicas import change, set_up
-from tests.server.state.auth.test_stale_members import Served, lagging_member
+from tests.server.state.auth.served import Served, change, lagging_member, set_up
 
 ID = 100
 

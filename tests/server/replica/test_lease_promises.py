@@ -9,7 +9,7 @@ from raftkv.errors import RequestError
 from raftkv_chaos.rigs.leases import Leases
 from raftkv_chaos.rigs.replicas import ReplicaCluster, simulate
 from tests.campaigns import campaign
-from tests.server.replica.test_leases import now
+from tests.server.replica.calls import now
 
 LEASES = range(1, 25)
 PATIENCE_S = 1.0

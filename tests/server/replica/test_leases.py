@@ -14,10 +14,7 @@ from raftkv.server.reply import Reply
 from raftkv.server.state.command import ALARM, EXPIRE_LEASES, LEASE_GRANT, LEASE_REVOKE, body
 from raftkv_chaos.rigs.leases import ELECTION_S, Leases
 from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode, simulate, until
-
-
-def now() -> float:
-    return asyncio.get_running_loop().time()
+from tests.server.replica.calls import now
 
 
 def test_a_lease_ends_in_time_and_takes_its_keys() -> None:

@@ -33,7 +33,7 @@ from raftkv_chaos.rigs.replicas import simulate
 from raftkv_chaos.sim.thresholds import find_thresholds, lowered
 from tests.campaigns import campaign
 from tests.server.state.auth.making import AuthMachine, grant
-from tests.server.state.auth.test_stale_members import Served
+from tests.server.state.auth.served import Served
 from tests.server.state.commands import put
 
 pytestmark = pytest.mark.slow

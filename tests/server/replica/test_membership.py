@@ -29,16 +29,7 @@ from raftkv.server.reply import Reply
 from raftkv.server.state.command import CHANGE_MEMBER, body
 from raftkv.server.storage.identity import Identity
 from raftkv_chaos.rigs.replicas import CLUSTER, ReplicaCluster, ReplicaNode, insist, simulate, until
-
-
-def change(node: ReplicaNode, action: ChangeMember.Action, member_id: int, **facts: Any) -> Reply[Any]:
-    message = ChangeMember(action=action, member=Member(ID=member_id, **facts))
-    return node.replica.propose_conf_change(body(CHANGE_MEMBER, message.SerializeToString()))
-
-
-def add(node: ReplicaNode, member_id: int, *, learner: bool = False) -> Reply[Any]:
-    urls = [f"http://n{member_id}:1"]
-    return change(node, ChangeMember.ADD, member_id, name=f"n{member_id}", peerURLs=urls, isLearner=learner)
+from tests.server.replica.calls import add, change
 
 
 def remove(node: ReplicaNode, member_id: int) -> Reply[Any]:

@@ -7,7 +7,7 @@ import pytest
 from raftkv.pb.update import Change, UpdateRequest
 from raftkv.server.state.updates import queue_range
 from raftkv_chaos.rigs.replicas import simulate
-from tests.server.replica.test_write_costs import call
+from tests.server.replica.calls import call
 
 
 def test_the_second_pop_finds_the_next_item():

@@ -14,7 +14,7 @@ from raftkv.server.state.command import LIMIT_RECORDED_RESPONSES, UPDATE, body
 from raftkv.server.state.request_ids import RecordedResponse
 from raftkv.server.storage.engine import Table
 from raftkv_chaos.rigs.replicas import simulate
-from tests.server.replica.test_write_costs import call
+from tests.server.replica.calls import call
 
 ITEM = 10_000
 LIMIT = 55_000

@@ -9,13 +9,11 @@ from raftkv.client.transport.method import Repeat
 from raftkv.client.transport.retry import FailedAttempts
 from raftkv.pb import rpc
 from raftkv.pb.update import Change, UpdateRequest
-from raftkv.server.replica.backend_quota import BackendQuota
 from raftkv.server.rpc import updates, write_costs
-from raftkv.server.rpc.kv import KVService, Limits
 from raftkv.server.rpc.metadata import REQUEST_ID
-from raftkv.server.rpc.method import Call
 from raftkv_chaos.rigs.replicas import simulate
 from raftkv_chaos.rigs.requests import delete, get, put, txn
+from tests.server.replica.calls import call
 
 KEYS = [b"k%02d" % number for number in range(11)]
 VALUE = b"x" * 100
@@ -33,15 +31,6 @@ async def filled(cluster):
     node = await cluster.leader()
     await asyncio.gather(*[call(node, txn(put(key, VALUE))) for key in KEYS])
     return node
-
-
-async def call(node, request, metadata=None):
-    quota = BackendQuota(None, lambda: 0, lambda: None)
-    if isinstance(request, UpdateRequest):
-        handler = updates.UpdatesService(node.replica, quota, Limits()).update
-    else:
-        handler = KVService(node.replica, quota, Limits(), None).txn
-    return await handler(request, Call("", metadata=metadata or {}, body=request.SerializeToString()))
 
 
 def appends(keys):

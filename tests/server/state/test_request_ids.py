@@ -14,7 +14,7 @@ from raftkv.server.state.request_ids import MAX_RESPONSE_BYTES, WINDOW, RequestT
 from raftkv.server.storage.engine import Table
 from tests.server.state.auth.making import AuthMachine, cluster_of_three_users
 from tests.server.state.commands import Machine, command, put
-from tests.server.state.mvcc.test_plain import random_plain_txn
+from tests.server.state.mvcc.transactions import random_plain_txn
 
 CLIENT = b"0123456789abcdef"
 

@@ -10,7 +10,7 @@ from raftkv.server.stragglers.goodput import MAX_SPANS, switch, totals
 from raftkv_chaos.rigs.replicas import simulate
 from tests.server.state.jobs.agents import JOB, Training
 from tests.server.state.jobs.jobs import settings
-from tests.server.state.jobs.test_heartbeats import Idle
+from tests.server.state.jobs.watched import Idle
 
 
 def test_lost_time_is_counted_by_cause_and_outlasts_the_leader():

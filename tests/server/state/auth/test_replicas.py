@@ -13,8 +13,6 @@ from raftkv.errors import (
     UserEmptyError,
 )
 from raftkv.pb import rpc
-from raftkv.pb.auth import Permission, UserAddOptions
-from raftkv.pb.command import Command
 from raftkv.server.rpc.auth import LogIssuer
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.interceptors import with_interceptors
@@ -23,25 +21,9 @@ from raftkv.server.state.auth.store import AuthInfo
 from raftkv.server.state.auth.tokens import SimpleTokenProvider, TokenNotAppliedError
 from raftkv.server.state.command import PUT, body
 from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode, insist, simulate, until
+from tests.server.state.auth.served import change, set_up
 
 PATH = "/etcdserverpb.KV/Range"
-USER = rpc.AuthUserAddRequest(options=UserAddOptions(no_password=True))
-
-
-async def change(node: ReplicaNode, auth_info: AuthInfo | None = None, **command: Any) -> Any:
-    """Proposes a change of users or roles."""
-    data = Command(**command).SerializeToString()
-    return await insist(lambda: node.replica.propose(data, auth_info=auth_info))
-
-
-async def set_up(node: ReplicaNode) -> None:
-    for name in ("root", "rw"):
-        await change(node, user_add=rpc.AuthUserAddRequest(name=name, options=USER.options))
-        await change(node, role_add=rpc.AuthRoleAddRequest(name=name))
-        await change(node, user_grant_role=rpc.AuthUserGrantRoleRequest(user=name, role=name))
-    permission = Permission(permType=Permission.READWRITE, key=b"k")
-    await change(node, role_grant_permission=rpc.AuthRoleGrantPermissionRequest(name="rw", perm=permission))
-    await change(node, auth_enable=rpc.AuthEnableRequest())
 
 
 class AuthenticatedNode:

@@ -1,7 +1,6 @@
 """A member that is new or lags does not know that authentication is enabled. It must not let a client without a user in."""
 
 import asyncio
-from random import Random
 from unittest.mock import AsyncMock
 from urllib.error import HTTPError
 from urllib.request import ProxyHandler, build_opener
@@ -11,23 +10,16 @@ import pytest
 from raftkv.errors import Code, NotAllowedError, PermissionDeniedError, UnavailableError, UserEmptyError
 from raftkv.pb import rpc
 from raftkv.pb.command import Command
-from raftkv.server.replica.backend_quota import BackendQuota
-from raftkv.server.rpc.authentication import AuthOptions, authentication
-from raftkv.server.rpc.health import HealthService
-from raftkv.server.rpc.kv import Limits
 from raftkv.server.rpc.metadata import DISCONNECT_GRACE
 from raftkv.server.rpc.method import Call
-from raftkv.server.rpc.quota_limiter import QuotaLimiter
-from raftkv.server.rpc.services import services
-from raftkv.server.rpc.watch import WatchSettings
 from raftkv.server.state.auth.passwords import PasswordHasher
 from raftkv.server.state.auth.store import AuthInfo
 from raftkv_chaos.rigs.leases import Leases
 from raftkv_chaos.rigs.replicas import simulate, until
 from tests.harness.preloaded import PreloadedProcess
 from tests.harness.raftkv import RaftkvCluster
-from tests.server.replica.test_membership import add
-from tests.server.state.auth.test_replicas import change, set_up
+from tests.server.replica.calls import add
+from tests.server.state.auth.served import Served, change, lagging_member, set_up
 
 ROOT = AuthInfo("root", 0)
 NO_SPACE = rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, memberID=1, alarm=rpc.NOSPACE)
@@ -44,48 +36,9 @@ QUERIES = {
 }
 
 
-class Served:
-    """All methods of a node. `user` is the name in a client's certificate."""
-
-    def __init__(self, node):
-        replica = node.replica
-        methods = services(
-            replica,
-            HealthService(),
-            BackendQuota(None, lambda: 0, lambda: None),
-            Limits(),
-            authentication=authentication(replica, replica.clock, AuthOptions()),
-            watch=WatchSettings(),
-            quota_limiter=QuotaLimiter(replica.machine.quotas, replica.clock.now),
-            lighthouse=None,
-            rng=Random(1),
-        )
-        self.methods = {method.path: method for method in methods}
-
-    async def call(self, name, request, user=""):
-        path = name if name.startswith("/") else f"/etcdserverpb.{name}"
-        return await self.methods[path].handler(request, Call(path, identity=user, body=request.SerializeToString()))
-
-
 def administered(node):
     machine = node.replica.machine
     return dict(machine.members), machine.membership, set(machine.alarms), machine.downgrade_target
-
-
-async def lagging_member(cluster):
-    """A follower that knows the leader, and applies nothing for half a second."""
-    node = await cluster.follower()
-    await cluster.agree()
-    applier, held = node.replica._work.applier, []
-    applier.extend = held.extend
-
-    def resume():
-        del applier.extend
-        applier.extend(held)
-        node.replica.wake()
-
-    asyncio.get_running_loop().call_later(0.5, resume)
-    return node
 
 
 @pytest.mark.interpreted

@@ -180,3 +180,12 @@ class Agent:
     def _note(self, f: str, argument: Any, outcome: Any, call: int) -> None:
         end = self.training.place()
         self.training.history.append(Operation(self.name, f, argument, outcome, call, end, key=JOB))
+
+
+async def everybody_works(training: Training, size: int) -> pb.Standing:
+    async with asyncio.timeout(120):
+        while True:
+            standing = await training.look()
+            if standing.phase == pb.FORMED and standing.world_size == size:
+                return standing
+            await asyncio.sleep(0.1)

@@ -6,13 +6,16 @@ from typing import Any
 from raftkv.pb import rendezvous as pb
 from raftkv.pb import rpc
 from raftkv.pb.command import ExpireLeases
+from raftkv.pb.rendezvous import Evidence
 from raftkv.server.raft.messages import Entry
 from raftkv.server.state import ApplyResult
 from raftkv.server.state.jobs import rules
 from raftkv.server.state.mvcc import finish
 from raftkv.server.storage.memory import MemoryEngine
+from raftkv.training.round_end.compat import CONNECTION_ERROR, EVIDENCE_STEP_MS, ROUND_START_MS
 from tests.server.state.commands import Machine
 
+LOST = {"failure": f"rank 0{CONNECTION_ERROR}", "failed_at_ms": ROUND_START_MS + Evidence.LOST_PEER * EVIDENCE_STEP_MS}
 JOB = "job"
 
 
@@ -146,3 +149,23 @@ class Jobs:
         request = rpc.RangeRequest(key=prefix, range_end=prefix[:-1] + b"0")
         found = finish(self.log.machine.store.range(request)).kvs
         return {kv.key.decode().removeprefix(prefix.decode()): json.loads(kv.value) for kv in found}
+
+
+def formed(size, *, common=True, **more):
+    jobs = Jobs(settings(size, size, common_shards=common, **more))
+    jobs.join_all(*[f"n{number}" for number in range(size)])
+    return jobs
+
+
+def next_round(jobs):
+    jobs.join_all(*jobs.world(), after=jobs.look().token)
+
+
+def announcement(jobs, node, step=1, **more):
+    fields = {"job": JOB, "token": jobs.look().token, "location": "/folder", "workers": 8, "others": range(1, 8), **more}
+    return pb.AnnounceRequest(node=node, step=step, **fields)
+
+
+def shards(jobs, rank=None):
+    job = jobs.rendezvous.jobs[JOB]
+    return {step: list(jobs.rendezvous.shards(job, step, rank)) for step in job.checkpoints.complete}

@@ -21,8 +21,7 @@ from raftkv.server.stragglers.job import JobHeartbeats
 from raftkv_chaos.rigs.replicas import simulate
 from raftkv_chaos.sim.thresholds import lowered
 from tests.server.state.commands import command
-from tests.server.state.jobs.jobs import JOB, Jobs, settings
-from tests.server.state.jobs.test_node_reports import announcement, formed, next_round, shards
+from tests.server.state.jobs.jobs import JOB, Jobs, announcement, formed, next_round, settings, shards
 
 N = 4
 CHECKS_OF_A_TXN = {"_choose_path", "_check_puts", "_check_put", "_check_ranges", "_count_each"}

@@ -9,7 +9,7 @@ from raftkv.client import Client
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.settings import job_settings
 from raftkv.errors import RoundOverError
-from tests.client.test_direct import Relay
+from tests.client.relay import Relay
 from tests.harness.raftkv import RaftkvCluster
 
 

@@ -5,8 +5,7 @@ import pytest
 from raftkv.pb import rendezvous as pb
 from raftkv.server.state.jobs.machines import failed_machines
 from raftkv.server.state.mvcc import finish
-from tests.server.state.jobs.jobs import JOB, Jobs, settings
-from tests.server.state.jobs.test_waits import LOST
+from tests.server.state.jobs.jobs import JOB, LOST, Jobs, settings
 
 
 def counts(jobs, may_read=bool):

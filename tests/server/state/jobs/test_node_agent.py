@@ -17,7 +17,7 @@ from raftkv.client.jobs.settings import SETTINGS, job_settings, requeue_exit_cod
 from raftkv.errors import ConfigError, JobClosedError, PreemptedError, RendezvousTimeoutError
 from raftkv.pb import rendezvous as pb
 from tests.harness.raftkv import RaftkvCluster
-from tests.server.state.jobs.test_workers import eventually, pair
+from tests.server.state.jobs.pairs import eventually, pair
 
 
 @pytest.fixture(scope="module")

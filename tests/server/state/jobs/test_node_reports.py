@@ -12,22 +12,7 @@ from raftkv.server.state.mvcc import finish
 from raftkv.server.storage.engine import Table
 from raftkv.server.stragglers.job import JobHeartbeats
 from tests.campaigns import campaign
-from tests.server.state.jobs.jobs import JOB, Jobs, settings
-
-
-def formed(size, *, common=True, **more):
-    jobs = Jobs(settings(size, size, common_shards=common, **more))
-    jobs.join_all(*[f"n{number}" for number in range(size)])
-    return jobs
-
-
-def next_round(jobs):
-    jobs.join_all(*jobs.world(), after=jobs.look().token)
-
-
-def announcement(jobs, node, step=1, **more):
-    fields = {"job": JOB, "token": jobs.look().token, "location": "/folder", "workers": 8, "others": range(1, 8), **more}
-    return pb.AnnounceRequest(node=node, step=step, **fields)
+from tests.server.state.jobs.jobs import JOB, announcement, formed, next_round, settings, shards
 
 
 def announce(jobs, groups, **fields):
@@ -42,11 +27,6 @@ def report(jobs, sequence, *requests):
     each = [pb.NodeReportRequest(change={"announce": request}, incarnation="1", sequence=sequence) for request in requests]
     result = jobs.log.apply(node_reports=pb.NodeReports(job=JOB, each=each)).response
     return {rejection.position: rejection.code for rejection in result.rejections}
-
-
-def shards(jobs, rank=None):
-    job = jobs.rendezvous.jobs[JOB]
-    return {step: list(jobs.rendezvous.shards(job, step, rank)) for step in job.checkpoints.complete}
 
 
 def sweep(jobs):

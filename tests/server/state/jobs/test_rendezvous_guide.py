@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.test_guide import DOCS, run
+from tests.client.guides import DOCS, run
 from tests.docs.pages import blocks, page_named
 from tests.harness.raftkv import RaftkvCluster
 

@@ -12,10 +12,9 @@ from raftkv.server.replica.heartbeats import heartbeats
 from raftkv.server.stragglers.hangs import hang_of
 from raftkv.server.stragglers.job import JobHeartbeats
 from raftkv_chaos.rigs.replicas import simulate
-from tests.server.state.jobs.agents import JOB, Training
+from tests.server.state.jobs.agents import JOB, Training, everybody_works
 from tests.server.state.jobs.jobs import settings
-from tests.server.state.jobs.test_heartbeats import NAMES, Watched
-from tests.server.state.jobs.test_under_faults import everybody_works
+from tests.server.state.jobs.watched import NAMES, Watched
 
 LIMIT_S = 4
 LIMITS = pb.JobSettings(hang_timeout_ms=1000 * LIMIT_S)

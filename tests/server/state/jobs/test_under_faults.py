@@ -4,12 +4,11 @@ import asyncio
 
 import pytest
 
-from raftkv.pb import rendezvous as pb
 from raftkv_chaos.rigs.replicas import ReplicaCluster, simulate, until
 from raftkv_jepsen.checkers.rendezvous import check_rendezvous
 from raftkv_jepsen.verdict import Validity
 from tests.campaigns import campaign
-from tests.server.state.jobs.agents import JOB, Agent, Training
+from tests.server.state.jobs.agents import JOB, Agent, Training, everybody_works
 from tests.server.state.jobs.jobs import settings
 
 NAMES = [f"n{number}" for number in range(6)]
@@ -19,15 +18,6 @@ def counts_of(training: Training) -> dict[str, int]:
     verdict = check_rendezvous(training.history)
     assert verdict.validity == Validity.OK, [str(finding) for finding in verdict.findings]
     return verdict.counts
-
-
-async def everybody_works(training: Training, size: int) -> pb.Standing:
-    async with asyncio.timeout(120):
-        while True:
-            standing = await training.look()
-            if standing.phase == pb.FORMED and standing.world_size == size:
-                return standing
-            await asyncio.sleep(0.1)
 
 
 async def trouble(training: Training, agents: dict[str, asyncio.Task[None]], tasks: asyncio.TaskGroup) -> None:

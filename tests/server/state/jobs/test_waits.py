@@ -8,10 +8,8 @@ from raftkv.pb.rendezvous import Evidence
 from raftkv.server.state.jobs.awaited import Verdict, judge
 from raftkv.server.state.jobs.readings import NodeReadings
 from raftkv.training.job_account import conclusion, why_failed
-from raftkv.training.round_end.compat import CONNECTION_ERROR, EVIDENCE_STEP_MS, ROUND_START_MS
-from tests.server.state.jobs.jobs import Jobs, settings
-
-LOST = {"failure": f"rank 0{CONNECTION_ERROR}", "failed_at_ms": ROUND_START_MS + Evidence.LOST_PEER * EVIDENCE_STEP_MS}
+from raftkv.training.round_end.compat import EVIDENCE_STEP_MS, ROUND_START_MS
+from tests.server.state.jobs.jobs import LOST, Jobs, settings
 
 
 def rank(state="RUNNING", *, operation="", recorded=True, counts_sends=False, size=0, **fields):

@@ -3,13 +3,12 @@
 import asyncio
 import signal
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Iterator
 from itertools import count
 
 import pytest
 
-from raftkv.client import BlockingClient, BlockingParticipant, Client, Participant, Place, Preemption
+from raftkv.client import BlockingClient, BlockingParticipant, Client, Place, Preemption
 from raftkv.client.jobs.calls import HEARTBEAT
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import (
@@ -23,34 +22,13 @@ from raftkv.errors import (
 )
 from raftkv.pb import rendezvous as pb
 from tests.harness.raftkv import RaftkvCluster
-
-SETTINGS = pb.JobSettings(min_nodes=2, max_nodes=2, last_call_ms=100, hang_timeout_ms=60_000)
+from tests.server.state.jobs.pairs import SETTINGS, eventually, pair
 
 
 @pytest.fixture(scope="module")
 def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     with RaftkvCluster(tmp_path_factory.mktemp("workers")) as cluster:
         yield cluster.endpoints[0]
-
-
-@asynccontextmanager
-async def pair(endpoint: str, job: str) -> AsyncIterator[tuple[Client, Participant, Participant]]:
-    """The nodes a (rank 0) and b of a job in its first world."""
-    async with Client(endpoint, timeout=20) as client:
-        a, b = (client.rendezvous(job).participant(name, SETTINGS) for name in ("a", "b"))
-        async with a, b:
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(a.next_round(timeout=20))
-                await a.until(lambda standing: standing.ready > 0)
-                tasks.create_task(b.next_round(timeout=20))
-            yield client, a, b
-
-
-async def eventually(look: Callable[[], Awaitable[object]]) -> None:
-    """Repeats the call until it returns true."""
-    async with asyncio.timeout(20):
-        while not await look():  # noqa: ASYNC110 (a real node is asked)
-            await asyncio.sleep(0.02)
 
 
 async def heard(*notices: Preemption) -> bool:

@@ -33,6 +33,7 @@ from raftkv.server.storage.engine import Table
 from raftkv.server.storage.memory import MemoryEngine
 from raftkv.server.storage.overlay import Overlay
 from raftkv_chaos.rigs.requests import delete, get, txn
+from tests.server.state.mvcc.transactions import NAMES, random_plain_txn
 
 keys = st.one_of(st.binary(min_size=1, max_size=40), st.binary(min_size=120, max_size=140))
 values = st.one_of(st.binary(max_size=40), st.binary(min_size=120, max_size=140), st.integers(16_000, 17_000).map(bytes))
@@ -321,7 +322,6 @@ def test_compared_numbers_are_protobufs(key: bytes, past: list[int], lease: int)
     assert [compared_number(kv.SerializeToString(), key, target) for target in targets] == [past[2], past[0], past[1]]
 
 
-NAMES = (b"a", b"b", b"b\0", b"c")
 puts = st.builds(
     PutRequest, key=st.sampled_from(NAMES), value=st.binary(max_size=1), lease=st.integers(0, 1), ignore_value=st.booleans()
 )
@@ -380,22 +380,6 @@ def test_simple_transactions_have_the_same_result_as_general_ones(seed: int) -> 
         check_txn(request)
         expected = general.outcome(lambda: general.store._txn(request, ResponseData()))  # noqa: B023
         assert fast.outcome(lambda: fast.store.txn(request)) == expected  # noqa: B023
-
-
-def random_plain_txn(dice: Random) -> TxnRequest:
-    if dice.random() < 0.2:
-        return txn(*[PutRequest(key=key, value=dice.choice([b"", b"v"])) for key in dice.sample(NAMES, dice.randrange(1, 4))])
-
-    def operation() -> list[Any]:
-        key = dice.choice(NAMES)
-        put = PutRequest(key=key, value=dice.choice([b"", b"v"]), lease=dice.choice([0, 0, 1, 2, 3]))  # there is no lease 3
-        return dice.choice([[], [put], [put], [delete(key)], [get(key)]])
-
-    field = dice.choice(["version", "create_revision", "mod_revision"])
-    target = {"version": Compare.VERSION, "create_revision": Compare.CREATE, "mod_revision": Compare.MOD}[field]
-    number = dice.choice([-1, 0, 1, 2, dice.randrange(300)])
-    compare = Compare(key=dice.choice(NAMES), target=target, result=dice.randrange(4), **{field: number})
-    return txn(*operation(), failure=operation(), compare=[compare])
 
 
 def run_plain_txn(store: MvccStore, request: TxnRequest) -> Any:

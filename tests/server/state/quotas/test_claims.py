@@ -18,7 +18,7 @@ from raftkv.server.state.quotas.tenant_quotas import CLAIM_FACTOR
 from raftkv.server.storage.engine import Table
 from raftkv_chaos.rigs.replicas import simulate
 from tests.server.state.commands import Machine
-from tests.server.state.quotas.test_tenant_quotas import limit, used
+from tests.server.state.quotas.tenants import limit, used
 
 LEASE, ITEM, CLAIM = 7, b"/a/items/1", b"/a/claims/1"
 

@@ -19,22 +19,13 @@ from raftkv.server.state.quotas.tenant_quotas import MAX_QUOTAS
 from raftkv.server.storage.engine import Table
 from tests.campaigns import campaign
 from tests.server.state.commands import MARKER, Machine, command, entries, put
+from tests.server.state.quotas.tenants import limit, used
 
 
 def limited(**limits: Any) -> Machine:
     machine = Machine()
     limit(machine, **limits)
     return machine
-
-
-def limit(machine: Machine, prefix: bytes = b"/a/", role: str = "", **limits: int) -> None:
-    outcome = machine.apply(set_quota=SetQuotaRequest(quota=Quota(prefix=prefix, role=role, **limits)))
-    assert outcome.error is None
-
-
-def used(machine: Machine, prefix: bytes = b"/a/") -> tuple[int, int]:
-    usage = machine.machine.quotas.usage[prefix]
-    return usage.bytes, usage.keys
 
 
 def op(**request: Any) -> rpc.RequestOp:
