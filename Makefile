@@ -23,7 +23,7 @@ test: lint contracts  ## the linter, the types and the quick tests; needs only P
 gate:  ## what each change must pass: all suites, in their short forms (about an hour, on Debian)
 	.ci/run
 
-FAST_TESTS = tests/test_*.py tests/errors tests/server/encoding tests/training
+FAST_TESTS = tests/cluster/test_*.py tests/net/test_*.py tests/project/test_*.py tests/runtime tests/errors tests/server/encoding tests/training
 check: lint contracts types  # the linter, the types and the fastest tests; with further ones: make check TESTS=tests/recipes
 	$(PYTEST) $(FAST_TESTS) $(TESTS)
 
@@ -35,7 +35,7 @@ fix: $(VENV)/.dev  ## formats the code, and applies the linter's fixes
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-test-slow: $(VENV)/.applications $(VENV)/clients/.done  ## faults of real processes, the simulator, the manual and the releases; some: TESTS=tests/docs
+test-slow: $(VENV)/.applications $(VENV)/clients/.done  ## faults of real processes, the simulator, the manual and the releases; some: TESTS=tests/project/docs
 	$(PYTEST) --suite slow $(TESTS)
 
 test-all: $(VENV)/.tools $(VENV)/.ui $(VENV)/.applications $(VENV)/clients/.done  ## every test, in stages that resume (hours); some: STAGES="torch slow-2"

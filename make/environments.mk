@@ -24,9 +24,9 @@ $(VENV)/.applications: $(VENV)/.dev
 
 # Mooncake links Debian's libibverbs, also where it uses only TCP.
 IBVERBS = apt-get download -qq libibverbs1 libnl-3-200 libnl-route-3-200 libnuma1
-$(SOFTWARE)/.done: $(BIN)/uv tests/software/requirements.txt
+$(SOFTWARE)/.done: $(BIN)/uv tests/interop/software/requirements.txt
 	$(BIN)/python -m venv --without-pip $(SOFTWARE)
-	$(call install,$(SOFTWARE),-r tests/software/requirements.txt)
+	$(call install,$(SOFTWARE),-r tests/interop/software/requirements.txt)
 	mkdir -p $(SOFTWARE)/debian/lib
 	cd $(SOFTWARE)/debian && { $(IBVERBS) || { apt-get update -qq && $(IBVERBS); }; } \
 	  && for package in *.deb; do dpkg -x $$package files && rm $$package || exit; done && find files -name '*.so.*' -exec cp -P {} lib ';'
@@ -112,9 +112,9 @@ $(VENV)/.run: $(BIN)/uv pyproject.toml
 CLIENTS_PYTHON ?= /usr/bin/python3# Debian's, because their grpcio has wheels up to Python 3.12
 DOWNLOAD = apt-get download -qq etcd-client etcd-server nginx redis-server redis-tools libatomic1 libjemalloc2 liblzf1 \
   && { apt-get download -qq promtool 2>/dev/null || apt-get download -qq prometheus; }
-$(VENV)/clients/.done: $(BIN)/uv tests/etcd_clients/requirements.txt make/environments.mk
+$(VENV)/clients/.done: $(BIN)/uv tests/interop/etcd_clients/requirements.txt make/environments.mk
 	$(CLIENTS_PYTHON) -m venv --without-pip $(VENV)/clients
-	$(call install,$(VENV)/clients,-r tests/etcd_clients/requirements.txt)
+	$(call install,$(VENV)/clients,-r tests/interop/etcd_clients/requirements.txt)
 	mkdir -p $(VENV)/clients/debian
 	cd $(VENV)/clients/debian && { { $(DOWNLOAD); } || { apt-get update -qq && $(DOWNLOAD); }; } \
 	  && for package in *.deb; do dpkg -x $$package . && rm $$package || exit; done

@@ -24,12 +24,12 @@ test-grpcio: $(VENV)/.dev  # the client's tests on its other transport
 	RAFTKV_TRANSPORT=grpcio $(PYTEST) $(GRPCIO_TESTS)
 
 applications: $(VENV)/.applications  # the client inside Celery, Django, gunicorn and uvicorn, under faults for five minutes each
-	RAFTKV_CAMPAIGNS=full RAFTKV_APPLICATION_SECONDS=300 $(BIN)/pytest -s -o faulthandler_timeout=0 $(OPTIONS) tests/applications
+	RAFTKV_CAMPAIGNS=full RAFTKV_APPLICATION_SECONDS=300 $(BIN)/pytest -s -o faulthandler_timeout=0 $(OPTIONS) tests/interop/applications
 
 # These programs listen on all interfaces, so they get a network that has only loopback.
 test-software: $(VENV)/.dev $(SOFTWARE)/.done  # Dynamo's runtime and Mooncake through a kill of the leader; needs ip and user namespaces
 	RAFTKV_SOFTWARE="$(abspath $(SOFTWARE))" LD_LIBRARY_PATH="$(abspath $(SOFTWARE))/debian/lib" $(SCRATCH) \
-	  unshare --user --map-root-user --net sh -c 'ip link set lo up && exec "$$@"' sh $(BIN)/pytest $(OPTIONS) --suite software tests/software
+	  unshare --user --map-root-user --net sh -c 'ip link set lo up && exec "$$@"' sh $(BIN)/pytest $(OPTIONS) --suite software tests/interop/software
 
 compilable: $(VENV)/.dev  # whether mypyc takes the hot path; `make native` compiles it
 	$(BIN)/python hatch_build.py --check
@@ -77,7 +77,7 @@ BUILD ?= interpreted
 test-installed: $(VENV)/.dev $(VENV)/clients/.done  # installs PACKAGE outside the checkout, uses it there, and runs TESTS on it
 	empty=$$(mktemp -d) && trap 'rm -rf $$empty' EXIT && $(BIN)/python -m venv --without-pip $$empty \
 	  && $(call install,$$empty,$(PACKAGE)) && packages=$$(echo $$empty/lib/python*/site-packages) \
-	  && RAFTKV_INSTALLED=$$empty $(call pytest_on,$$packages) --build $(BUILD) --suite installed --suite quick --suite slow tests/installed $(TESTS)
+	  && RAFTKV_INSTALLED=$$empty $(call pytest_on,$$packages) --build $(BUILD) --suite installed --suite quick --suite slow tests/project/installed $(TESTS)
 
 COMPILED_TESTS ?= tests/server
 test-wheel: dist  # the compiled wheel as users get it, and the server's tests on it; equal traces of more seeds: TRACE_SEEDS=200
@@ -96,6 +96,6 @@ test-client-wheel: $(VENV)/.dev  # builds the wheel of raftkv-client in dist/, a
 	$(MAKE) test-client CLIENT_PACKAGE="$$(echo $(DIST)/raftkv_client-*.whl)"
 
 LOWEST = $(shell sed -n '/^dependencies/,/^]/s/^ *"\([a-z0-9-]*\)>=\([0-9.]*\).*/\1==\2/p' pyproject.toml)
-LOWEST_TESTS ?= tests/server tests/client tests/cli tests/tls tests/test_telemetry.py tests/test_config.py
+LOWEST_TESTS ?= tests/server tests/client tests/cli tests/cluster/tls tests/server/test_logs.py tests/cluster/test_config.py
 test-lowest:  # the last commit from its git URL, with the lowest version of each dependency
 	$(MAKE) test-installed PACKAGE="$(LOWEST) git+file://$(CURDIR)" TESTS="$(LOWEST_TESTS)"

@@ -5,8 +5,8 @@ import shlex
 import shutil
 import textwrap
 
-from tests.docs.pages import FENCE, page_named
 from tests.harness.preloaded import run_raftkv
+from tests.project.docs.pages import FENCE, page_named
 
 
 def raftkv(nodes, *arguments, code=0, **options):

@@ -21,11 +21,11 @@ from raftkv.testing.ports import Ports
 from raftkv_chaos.rigs.etcd import EtcdCluster
 from raftkv_chaos.rigs.server_cluster import ServerCluster, ServerNode
 from tests.cli.commands import add_learner
+from tests.cluster.tls.chains import issue, write
 from tests.conftest import StartCluster
 from tests.harness.certificates import Authority
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
-from tests.tls.chains import issue, write
 
 pytestmark = pytest.mark.slow
 

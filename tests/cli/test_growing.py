@@ -9,8 +9,8 @@ import pytest
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.server_cluster import ServerNode
 from raftkv_cli.main import run
-from tests.docs.pages import blocks, page_named
 from tests.harness.raftkv import RaftkvCluster
+from tests.project.docs.pages import blocks, page_named
 
 pytestmark = pytest.mark.slow
 

@@ -17,11 +17,11 @@ from tests.cli.commands import follow_advice, raftkv
 from tests.cli.interactive_process import RAFTKV, Conversation
 from tests.cli.migrations import migrate, orders
 from tests.client.targets import calls
+from tests.cluster.tls.secure import SecureCluster
 from tests.conftest import StartCluster
 from tests.harness.certificates import Authority
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
-from tests.tls.secure import SecureCluster
 
 pytestmark = pytest.mark.slow
 

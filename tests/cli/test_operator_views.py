@@ -18,8 +18,8 @@ from raftkv_cli.main import run
 from raftkv_cli.options.transaction_text import TransactionTextError
 from tests.harness.raftkv import RaftkvCluster
 from tests.harness.recipes_in_use import recipes_in_use
-from tests.ui_browser.gateway import Gateway, for_url
-from tests.ui_browser.seeds import join
+from tests.server.ui_browser.gateway import Gateway, for_url
+from tests.server.ui_browser.seeds import join
 
 STATES = {
     ("app/epoch", "double barrier"): ["inside"],

@@ -7,8 +7,8 @@ from raftkv.errors import ConfigError
 from raftkv_chaos.rigs.etcd import EtcdCluster
 from raftkv_cli.options.password import read_passwords
 from tests.cli.commands import commands, follow_advice, raftkv, restart
-from tests.etcd_clients.programs import ETCDCTL_3_4
 from tests.harness.raftkv import RaftkvCluster
+from tests.interop.etcd_clients.programs import ETCDCTL_3_4
 
 FAST = {"bcrypt-cost": "4"}
 ETCD_3_4 = ETCDCTL_3_4.with_name("etcd")

@@ -13,7 +13,7 @@ from raftkv.server.metrics.growth import STEP_S, SizeSample, lasting_growth
 from tests.cli.commands import follow_advice
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
-from tests.ui_browser.gateway import Gateway
+from tests.server.ui_browser.gateway import Gateway
 
 HOUR_S = 3600
 RATE = 3600

@@ -1,4 +1,4 @@
-"""The times of the policy for choosing an endpoint. tests/sim/test_endpoint_choice.py runs it against members."""
+"""The times of the policy for choosing an endpoint. tests/chaos/sim/test_endpoint_choice.py runs it against members."""
 
 import asyncio
 from math import inf

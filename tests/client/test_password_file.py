@@ -13,7 +13,7 @@ from raftkv.client import BlockingClient, Client
 from raftkv.client.environment import access_from
 from raftkv.errors import AuthFailedError, ConfigError, DeadlineExceededError
 from raftkv.testing import Cluster
-from tests.docs.shell import Shell
+from tests.project.docs.shell import Shell
 
 GUIDE = Path(__file__).parents[2] / "docs/operations/rotate-password.md"
 TTL = 3

@@ -16,9 +16,9 @@ from tests.client import programs
 from tests.client.guides import EXAMPLE, assert_shown, check_output, cluster, output_of  # noqa: F401 - a fixture
 from tests.client.targets import at_raftkv
 from tests.conftest import StartCluster
-from tests.docs.pages import Example, blocks, examples, page_named
-from tests.docs.shell import Shell
 from tests.harness.raftkv import RaftkvCluster
+from tests.project.docs.pages import Example, blocks, examples, page_named
+from tests.project.docs.shell import Shell
 
 pytestmark = [pytest.mark.builtin_transport, pytest.mark.slow]
 

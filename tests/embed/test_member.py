@@ -19,8 +19,8 @@ from raftkv.embed.process import Process
 from raftkv.embed.secret import certificates_from
 from raftkv.errors import ConfigError, RaftKVError
 from raftkv.testing.ports import Ports
-from tests.docs.pages import ROOT, blocks
 from tests.embed.leftovers import kill_all, processes_with, until
+from tests.project.docs.pages import ROOT, blocks
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "no_server.py"
 pytestmark = pytest.mark.timeout(300)

@@ -11,9 +11,9 @@ from torch.utils.data import DataLoader
 
 from raftkv.torch import checkpoint
 from raftkv.torch.lightning import attach
-from tests.docs.pages import page_named
 from tests.frameworks import tiny
 from tests.frameworks.worlds import Job
+from tests.project.docs.pages import page_named
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 

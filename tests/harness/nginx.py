@@ -8,7 +8,7 @@ from pathlib import Path
 
 from raftkv.embed.process import Process
 from raftkv.testing.ports import Ports
-from tests.etcd_clients.programs import CLIENTS
+from tests.interop.etcd_clients.programs import CLIENTS
 
 NGINX = shutil.which("nginx", path=CLIENTS / "debian" / "usr" / "sbin") or shutil.which("nginx")
 TEMPORARY = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")

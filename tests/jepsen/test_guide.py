@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from tests.docs.pages import blocks, examples, page_named
-from tests.docs.shell import Shell
+from tests.project.docs.pages import blocks, examples, page_named
+from tests.project.docs.shell import Shell
 
 
 @pytest.mark.slow

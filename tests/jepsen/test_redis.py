@@ -10,7 +10,7 @@ import redis
 from raftkv.embed.process import Process
 from raftkv.testing.ports import Ports
 from raftkv_jepsen.testing import Recorder, check_history
-from tests.etcd_clients.programs import CLIENTS
+from tests.interop.etcd_clients.programs import CLIENTS
 
 DEBIAN = CLIENTS / "debian"
 pytestmark = pytest.mark.slow

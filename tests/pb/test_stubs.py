@@ -12,8 +12,8 @@ import grpc
 import pytest
 
 from raftkv.pb import get_include, rpc, rpc_grpc
-from tests.etcd_clients.programs import PYTHON
 from tests.harness.raftkv import RaftkvCluster
+from tests.interop.etcd_clients.programs import PYTHON
 
 ROOT = Path(__file__).parents[2]
 PROTOS = list(Path(get_include()).rglob("*.proto"))

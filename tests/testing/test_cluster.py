@@ -11,7 +11,7 @@ import pytest
 from raftkv.client import ConnectionState
 from raftkv.errors import ArgumentError, LeaseNotFoundError
 from raftkv.testing import Cluster, ProcessEndedError
-from tests.docs.pages import ROOT, blocks
+from tests.project.docs.pages import ROOT, blocks
 
 pytestmark = pytest.mark.slow
 

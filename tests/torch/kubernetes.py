@@ -5,8 +5,8 @@ import subprocess
 import sys
 
 from raftkv.client import BlockingClient, TLSConfig
+from tests.cluster.tls.secure import SecureCluster
 from tests.harness.certificates import Authority
-from tests.tls.secure import SecureCluster
 from tests.torch.recipes import recipe, words
 
 

@@ -3,7 +3,7 @@
 import re
 import shlex
 
-from tests.docs.pages import blocks, page_named
+from tests.project.docs.pages import blocks, page_named
 
 WAITS_FOR_FINISH = "time.sleep(0 if os.path.exists('finish') else 1)"
 

@@ -12,7 +12,7 @@ import pytest
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
 from tests.campaigns import campaign
-from tests.docs.pages import blocks, page_named
+from tests.project.docs.pages import blocks, page_named
 from tests.torch.agents import Agent, agents, wait_until
 from tests.torch.recipes import recipe, words, write_stoppable_program
 

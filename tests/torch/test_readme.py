@@ -9,8 +9,8 @@ import sys
 from subprocess import PIPE, STDOUT
 
 from raftkv.testing.ports import Ports
-from tests.docs.pages import ROOT, blocks
 from tests.embed.leftovers import processes_with
+from tests.project.docs.pages import ROOT, blocks
 
 
 def test_the_training_job_of_the_readme_survives_a_killed_worker_and_leaves_nothing(tmp_path):

@@ -11,7 +11,7 @@ import pytest
 
 from raftkv.torch._launch import identity
 from tests.campaigns import campaign
-from tests.docs.pages import page_named
+from tests.project.docs.pages import page_named
 from tests.torch.agents import wait_until
 
 pytestmark = pytest.mark.usefixtures("preloaded_launchers")

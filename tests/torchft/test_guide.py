@@ -4,8 +4,8 @@ import os
 import subprocess
 from contextlib import contextmanager
 
-from tests.docs.pages import ROOT, blocks
 from tests.harness.raftkv import RaftkvCluster
+from tests.project.docs.pages import ROOT, blocks
 from tests.torchft.processes import TORCHFT_PYTHON
 
 

@@ -54,7 +54,7 @@ GROWTH_FRACTION = 0.6
 VARIANT_SHARE = 0.15
 """Of the seeds, for each of: leader priorities, a falling bandwidth, several plain renewals."""
 VARIANT_SALT = 41584
-"""Chosen so that the seeds that tests/sim/test_seeds.py names draw no variant."""
+"""Chosen so that the seeds that tests/chaos/sim/test_seeds.py names draw no variant."""
 FALLING_BYTES_PER_S = (100_000.0, 10_000.0, 2000.0)
 
 

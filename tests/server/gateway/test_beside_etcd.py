@@ -16,10 +16,10 @@ from raftkv.server.gateway.paths import paths
 from raftkv_chaos.rigs.calls import ROUTES
 from raftkv_chaos.rigs.etcd import EtcdCluster
 from tests.campaigns import campaign
-from tests.conformance.comparison import comparable
-from tests.conformance.generator import Generator
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
+from tests.interop.conformance.comparison import comparable
+from tests.interop.conformance.generator import Generator
 from tests.server.gateway.plain import Json, Plain
 from tests.server.gateway.running import without_identity
 

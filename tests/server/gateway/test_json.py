@@ -13,7 +13,7 @@ from raftkv.server.gateway.json_decoder import MAX_DEPTH, decoder_of
 from raftkv.server.gateway.json_encoder import to_json
 from raftkv.server.gateway.json_text import JsonError, first_value
 from tests.campaigns import campaign
-from tests.conformance.generator import Generator
+from tests.interop.conformance.generator import Generator
 
 
 def read(message: Any, data: bytes) -> Any:

@@ -19,9 +19,9 @@ from raftkv.recipes.requests import created_at, delete, nested, put, txn
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.cli.commands import raftkv
 from tests.conftest import StartCluster
-from tests.docs.pages import blocks, examples, page_named
-from tests.docs.shell import Shell
 from tests.harness.raftkv import RaftkvCluster
+from tests.project.docs.pages import blocks, examples, page_named
+from tests.project.docs.shell import Shell
 
 OPTIONS = {"log-format": "json", "bcrypt-cost": "4"}
 Line = dict[str, Any]

@@ -3,7 +3,7 @@
 import subprocess
 import sys
 
-from tests.etcd_clients.programs import HERE
+from tests.interop.etcd_clients.programs import HERE
 
 
 def test_a_watch_outlasts_cancelled_calls_of_the_installed_grpcio(raftkv_node):

@@ -9,9 +9,9 @@ import pytest
 from raftkv.client import BlockingClient
 from raftkv.embed.member import free_ports
 from tests.cli.commands import raftkv, restart
+from tests.cluster.tls.secure import SecureCluster
 from tests.harness.certificates import Authority, trusting
 from tests.harness.raftkv import RaftkvCluster
-from tests.tls.secure import SecureCluster
 
 pytestmark = pytest.mark.slow
 

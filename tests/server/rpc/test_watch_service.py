@@ -8,7 +8,7 @@ from raftkv.pb import auth, rpc
 from raftkv_chaos.rigs.calls import Caller
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.campaigns import campaign
-from tests.conformance.watching import RawWatch
+from tests.interop.conformance.watching import RawWatch
 
 WATCHERS = campaign(2_000, 10_000)
 DENIED = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"

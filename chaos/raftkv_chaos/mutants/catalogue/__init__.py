@@ -4,7 +4,7 @@ A row names the module, the function or class, the code that is replaced, and it
 
     _one("R7", "a longer log counts as more up to date, whatever its last term", LOG, "Log.up_to_date", "return last >= own", "return length >= own_length")
 
-`tests/mutants/test_catalogue.py` names the rows that no longer fit the source. To fix one:
+`tests/chaos/mutants/test_catalogue.py` names the rows that no longer fit the source. To fix one:
 
 - The module was moved or renamed: change its constant at the top of the catalogue file.
 - The function was renamed, or the code was moved to another one: change the qualified name (`Class.method`, `function`, `""` for

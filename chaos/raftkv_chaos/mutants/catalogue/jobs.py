@@ -335,7 +335,7 @@ MUTANTS = (
         "NodeAgent.finish",
         "return status.outcome == pb.SUCCEEDED",
         "return status.outcome == pb.SUCCEEDED or not (status.planned_stop or status.paused)",
-        ("tests:tests/server/state/jobs/test_node_agent.py", *SIM),
+        ("tests:tests/client/jobs/test_node_agent.py", *SIM),
     ),
     _one(
         "J37",

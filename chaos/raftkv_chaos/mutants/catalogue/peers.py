@@ -58,7 +58,7 @@ MUTANTS = (
         "Admission._bad_certificate",
         "if member is None or any(valid_for(certificate, host) for host in _hosts(member.peerURLs)):",
         "if member is None or member.peerURLs:",
-        ("tests:tests/tls/test_peers.py",),
+        ("tests:tests/cluster/tls/test_peers.py",),
     ),
     _one(
         "P2d",

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.client.guides import DOCS, run
-from tests.docs.pages import blocks, page_named
 from tests.harness.raftkv import RaftkvCluster
+from tests.project.docs.pages import blocks, page_named
 
 pytestmark = pytest.mark.slow
 
