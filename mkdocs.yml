@@ -50,6 +50,7 @@ validation:
 not_in_nav: |
   /internals/mutants.md
   /benchmarks/results/store.md
+  /benchmarks/results/training.md
 nav:
   - Home: index.md
   - Start:

@@ -12,17 +12,15 @@ import warnings
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 
 import torch
 import torch.distributed as dist
 import torch.distributed.checkpoint as dcp
 
-from benchmarks.section import write_section
+from benchmarks.section import TRAINING_RESULTS, write_section
 from raftkv.torch._loop.verified_state import VerifiedState
 from raftkv.torch.checkpoint import state_of
 
-DOCUMENT = Path(__file__).parent.parent / "docs" / "reference/training-benchmarks.md"
 ROUNDS = 11
 
 
@@ -30,7 +28,7 @@ def main() -> None:
     """Starts the workers."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("workers", type=int, nargs="?", default=1, help="number of workers (1)")
-    parser.add_argument("--write", action="store_true", help="insert the table into docs/reference/training-benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="insert the table into benchmarks/results/training.md")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as root:
         torch.multiprocessing.start_processes(measure, (options, root), options.workers, start_method="fork")
@@ -84,7 +82,7 @@ def measure(rank: int, options: argparse.Namespace, root: str) -> None:
         lines.append(f"| {name} | {plain * 1000:.0f} ms | {verified * 1000:.0f} ms | {(verified / plain - 1) * 100:.0f} % |")
     print("\n".join(lines), flush=True)
     if options.write:
-        write_section(DOCUMENT, "digests", "\n".join(lines))
+        write_section(TRAINING_RESULTS, "digests", "\n".join(lines))
 
 
 if __name__ == "__main__":

@@ -29,8 +29,8 @@ from typing import NamedTuple
 
 from benchmarks.goodput_account import account, worlds_in
 from benchmarks.goodput_tables import HANG_S, TARGETS, Run, append_runs, read_runs, tables
-from benchmarks.kills import CLOCK, DOCUMENT, LIMIT_S
-from benchmarks.section import write_section
+from benchmarks.kills import CLOCK, LIMIT_S
+from benchmarks.section import TRAINING_RESULTS, write_section
 from raftkv._runtime.clock import unix_time
 from raftkv.client import BlockingClient
 from raftkv.preloaded.server import PreloadedServer, worker_behind
@@ -223,7 +223,7 @@ def measure(targets: Sequence[str], plan: Plan, folders: Folders) -> list[Run]:
 
 
 def main() -> None:
-    """Prints the tables, and with --write inserts them into docs/reference/training-benchmarks.md."""
+    """Prints the tables, and with --write inserts them into benchmarks/results/training.md."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--faults", type=int, default=10, help="number of faults (10)")
     parser.add_argument("--interval", type=float, default=60, help="seconds from one fault to the next (60)")
@@ -232,7 +232,7 @@ def main() -> None:
     parser.add_argument("--results", type=Path, help="a file to which each run is added; the tables are of all runs in it")
     parser.add_argument("--checkpoints", type=Path, help="folder for the checkpoints, 400 MB for each target (a temporary one)")
     parser.add_argument("--logs", type=Path, help="a new folder in which to keep the logs of the agents")
-    parser.add_argument("--write", action="store_true", help="insert the tables into docs/reference/training-benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="insert the tables into benchmarks/results/training.md")
     options = parser.parse_args()
     place = "" if options.checkpoints is None else f"; checkpoints in {options.checkpoints}"
     setting = f"{options.faults} faults, {options.interval:g} s apart{place}; {os.cpu_count()} CPUs."
@@ -253,7 +253,7 @@ def main() -> None:
     text = tables(runs)
     print(text)
     if options.write:
-        write_section(DOCUMENT, "goodput", text)
+        write_section(TRAINING_RESULTS, "goodput", text)
 
 
 if __name__ == "__main__":

@@ -20,7 +20,7 @@ import psutil
 from benchmarks.job_nodes import JOB, LEAVING, LIMIT_S, NodeProcess, PhaseFailedError, Plan, location_of, node_name
 from benchmarks.large_group import GroupCost, group_rows, measure_group
 from benchmarks.machine import cpu_seconds, facts, resident_bytes
-from benchmarks.section import write_section
+from benchmarks.section import TRAINING_RESULTS, write_section
 from raftkv._cluster.config import ServerConfig
 from raftkv._runtime.clock import SystemClock
 from raftkv.client import Client, Round
@@ -35,7 +35,6 @@ POLL_S = 0.25
 HEARTBEAT, CHECKPOINT = "a heartbeat of each worker", "a checkpoint"
 FAILURE, STOP = "a failure, with survivors", "a planned stop"
 STANDSTILL = "a standstill, and its end"
-DOCUMENT = Path(__file__).parent.parent / "docs" / "reference/training-benchmarks.md"
 CLOCK = SystemClock()
 
 
@@ -325,7 +324,7 @@ def main() -> None:
     parser.add_argument("--ttl", type=int, default=30, help="seconds of a node's lease (default 30)")
     parser.add_argument("--flag", action="append", default=[], metavar="NAME=VALUE", help="a flag of the members")
     parser.add_argument("--extrapolate", type=int, metavar="NODES", help="add a column for this size, without measuring it")
-    parser.add_argument("--write", action="store_true", help="put the tables into docs/reference/training-benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="put the tables into benchmarks/results/training.md")
     options = parser.parse_args()
     sizes = sorted(set(options.nodes))
     if sizes[0] <= LEAVING or options.workers < 1:
@@ -344,8 +343,8 @@ def main() -> None:
     needs = sizes_table(results, options.extrapolate, groups)
     print("", *parts, needs, sep="\n\n")
     if options.write:
-        write_section(DOCUMENT, "job life", f"{parts[0]}\n\n{parts[-1]}")
-        write_section(DOCUMENT, "sizes", needs)
+        write_section(TRAINING_RESULTS, "job life", f"{parts[0]}\n\n{parts[-1]}")
+        write_section(TRAINING_RESULTS, "sizes", needs)
 
 
 if __name__ == "__main__":

@@ -24,7 +24,7 @@ from typing import Any, NamedTuple
 
 from benchmarks.agents import Crowd
 from benchmarks.machine import cpu_seconds, facts, resident_bytes
-from benchmarks.section import write_section
+from benchmarks.section import TRAINING_RESULTS, write_section
 from raftkv._runtime.clock import SystemClock
 from raftkv.pb.command import Command, ExpireLeases
 from raftkv.pb.rendezvous import JobChange, JobRules, JobSettings, JoinRequest, Rejoin
@@ -48,7 +48,6 @@ DEAD = 5
 """The node that dies, by the number of its lease."""
 REJOIN_ENTRIES = 10
 """The log entries in which the nodes join again. With three members and 10,000 nodes it is about this number."""
-DOCUMENT = Path(__file__).parent.parent / "docs" / "reference/training-benchmarks.md"
 CLOCK = SystemClock()
 
 
@@ -149,13 +148,13 @@ def replica_row(size: int) -> list[str]:
 
 
 def main() -> None:
-    """Prints a table; with --write it goes to docs/reference/training-benchmarks.md as well."""
+    """Prints a table; with --write it goes to benchmarks/results/training.md as well."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument(
         "--nodes", type=int, nargs="+", default=[100, 300, 1000, 3000, 10_000], help="sizes of jobs for one replica"
     )
     parser.add_argument("--agents", type=int, nargs="*", default=[], help="sizes of jobs for simulated agents and a cluster")
-    parser.add_argument("--write", action="store_true", help="put the tables into docs/reference/training-benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="put the tables into benchmarks/results/training.md")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         lines = [f"{'; '.join(facts(Path(folder)))}.", ""]
@@ -175,7 +174,7 @@ def main() -> None:
         lines.append(f"| {' | '.join(measure(size))} |")
         print(lines[-1], flush=True)
     if options.write:
-        write_section(DOCUMENT, "jobs", "\n".join(lines))
+        write_section(TRAINING_RESULTS, "jobs", "\n".join(lines))
 
 
 if __name__ == "__main__":

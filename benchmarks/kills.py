@@ -19,7 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.section import write_section
+from benchmarks.section import TRAINING_RESULTS, write_section
 from raftkv._runtime.clock import SystemClock
 from raftkv.testing.ports import Ports
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
@@ -28,7 +28,6 @@ from raftkv_chaos.rigs.torchrun import TORCHRUN, Torchrun, TorchrunJob, rendezvo
 AGENTS = 3
 LIMIT_S = 180.0
 POLL_S = 0.02
-DOCUMENT = Path(__file__).parent.parent / "docs" / "reference/training-benchmarks.md"
 WORKER = str(Path(__file__).with_name("killed_worker.py"))
 CLOCK = SystemClock()
 TARGETS = {"c10d": "c10d", "raftkv": "raftkv", "preloaded": "raftkv, preloaded workers"}
@@ -121,11 +120,11 @@ def _medians(seen: Sequence[Pause]) -> tuple[str, str]:
 
 
 def main() -> None:
-    """Prints a table, and with --write inserts it into docs/reference/training-benchmarks.md."""
+    """Prints a table, and with --write inserts it into benchmarks/results/training.md."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--times", type=int, default=1, help="number of jobs for the median")
     parser.add_argument("--targets", nargs="+", choices=TARGETS, default=list(TARGETS))
-    parser.add_argument("--write", action="store_true", help="insert the table into docs/reference/training-benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="insert the table into benchmarks/results/training.md")
     options = parser.parse_args()
     heading = "Seconds from `kill -9` until the new workers have started, and until they have trained their first step"
     lines = [
@@ -139,7 +138,7 @@ def main() -> None:
         lines.append(f"| {name} | {' | '.join(' | '.join(column[row]) for column in columns)} |")
     print("\n".join(lines))
     if options.write:
-        write_section(DOCUMENT, "kills", "\n".join(lines))
+        write_section(TRAINING_RESULTS, "kills", "\n".join(lines))
 
 
 if __name__ == "__main__":

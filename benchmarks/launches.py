@@ -13,8 +13,8 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks.kills import CLOCK, DOCUMENT, LIMIT_S
-from benchmarks.section import write_section
+from benchmarks.kills import CLOCK, LIMIT_S
+from benchmarks.section import TRAINING_RESULTS, write_section
 from raftkv.testing.ports import Ports
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.torchrun import TORCHRUN, Torchrun, rendezvous_flags
@@ -75,15 +75,15 @@ def table(times: int) -> str:
 
 
 def main() -> None:
-    """Prints the table, and with --write inserts it into docs/reference/training-benchmarks.md."""
+    """Prints the table, and with --write inserts it into benchmarks/results/training.md."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--times", type=int, default=5, help="number of launches for the median (5)")
-    parser.add_argument("--write", action="store_true", help="insert the table into docs/reference/training-benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="insert the table into benchmarks/results/training.md")
     options = parser.parse_args()
     text = table(options.times)
     print(text)
     if options.write:
-        write_section(DOCUMENT, "launches", text)
+        write_section(TRAINING_RESULTS, "launches", text)
 
 
 if __name__ == "__main__":

@@ -20,11 +20,10 @@ from typing import NamedTuple
 
 from benchmarks import nccl_replay
 from benchmarks.nccl_replay import COLLECTIVES_PER_S, GROUPS, RANKS_PER_NODE, Cost
-from benchmarks.section import write_section
+from benchmarks.section import TRAINING_RESULTS, write_section
 from raftkv.testing import Cluster
 
 ROOT = Path(__file__).parent.parent
-DOCUMENT = ROOT / "docs" / "reference/training-benchmarks.md"
 MEMBERS = 3
 WORLD_SIZE = 512
 LARGE_NODES = 1000
@@ -123,7 +122,7 @@ def report(rounds: int, before: Path | None = None, *, write: bool = False) -> N
     for name, lines in sections.items():
         print("", *lines, sep="\n")
         if write:
-            write_section(DOCUMENT, name, "\n".join(lines))
+            write_section(TRAINING_RESULTS, name, "\n".join(lines))
 
 
 def main() -> None:
@@ -135,7 +134,7 @@ def main() -> None:
     )
     parser.add_argument("--rounds", type=int, default=3, help="measurements for each median (default 3)")
     parser.add_argument("--before", type=Path, metavar="FOLDER", help="the source of the previous release, for comparison")
-    parser.add_argument("--write", action="store_true", help="insert the tables into docs/reference/training-benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="insert the tables into benchmarks/results/training.md")
     options = parser.parse_args()
     if options.before is not None and not (options.before / "raftkv" / "tcpstore").is_dir():
         parser.error(f"{options.before} has no raftkv/tcpstore: give the root of a checkout")

@@ -18,10 +18,9 @@ from pathlib import Path
 
 import aiohttp
 
-from benchmarks.job_life import DOCUMENT
 from benchmarks.job_nodes import JOB, LEAVING, LIMIT_S, NodeProcess, PhaseFailedError, Plan, node_name
 from benchmarks.machine import facts
-from benchmarks.section import write_section
+from benchmarks.section import TRAINING_RESULTS, write_section
 from raftkv.client import Client
 from raftkv.client.jobs.calls import LIST, MACHINES, change
 from raftkv.client.jobs.live_stacks import collect_answers
@@ -126,7 +125,7 @@ def main() -> None:
     parser.add_argument("--jobs", type=int, default=10_000, help="kept jobs, each with a failed round (default 10000)")
     parser.add_argument("--nodes", type=int, default=1000, help="nodes of the sampled job, with 8 workers each (default 1000)")
     parser.add_argument("--times", type=int, default=5, help="repetitions of each request (default 5)")
-    parser.add_argument("--write", action="store_true", help="put the table into docs/reference/training-benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="put the table into benchmarks/results/training.md")
     options = parser.parse_args()
     if options.nodes <= LEAVING:
         parser.error(f"the sampled job needs more than {LEAVING} nodes")
@@ -141,7 +140,7 @@ def main() -> None:
         lines.append(f"| `{name}` | {1000 * statistics.median(holds):.0f} | {1000 * max(holds):.0f} |")
     print("\n".join(lines))
     if options.write:
-        write_section(DOCUMENT, "overviews", "\n".join(lines))
+        write_section(TRAINING_RESULTS, "overviews", "\n".join(lines))
 
 
 if __name__ == "__main__":

@@ -27,7 +27,7 @@ from torch.distributed.elastic.rendezvous.c10d_rendezvous_backend import C10dRen
 from torch.distributed.elastic.rendezvous.dynamic_rendezvous import create_handler as create_dynamic
 
 from benchmarks.blob_backend import BlobBackend
-from benchmarks.section import write_section
+from benchmarks.section import TRAINING_RESULTS, write_section
 from benchmarks.stores import own_server
 from raftkv._runtime.clock import SystemClock
 from raftkv.torch._launch.handler import create_handler
@@ -36,7 +36,6 @@ from raftkv_chaos.rigs.raftkv import RaftkvCluster
 
 PROCESSES = 4
 LIMIT_S = 180.0
-DOCUMENT = Path(__file__).parent.parent / "docs" / "reference/training-benchmarks.md"
 CLOCK = SystemClock()
 
 Make = Callable[[RendezvousParameters, int], RendezvousHandler]
@@ -146,12 +145,12 @@ TARGETS = {"c10d": 1000, "etcd-blob": 64, "raftkv": 1000}
 
 
 def main() -> None:
-    """Prints a table, and with --write inserts it into docs/reference/training-benchmarks.md."""
+    """Prints a table, and with --write inserts it into benchmarks/results/training.md."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--members", type=int, nargs="+", default=[16, 64], help="sizes of the rounds (default 16 64)")
     parser.add_argument("--times", type=int, default=3, help="number of rounds for the median")
     parser.add_argument("--targets", nargs="+", choices=TARGETS, default=list(TARGETS))
-    parser.add_argument("--write", action="store_true", help="insert the table into docs/reference/training-benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="insert the table into benchmarks/results/training.md")
     options = parser.parse_args()
     lines = [
         f"Seconds until a round has formed; the median of {options.times}; {os.cpu_count()} CPUs.",
@@ -165,7 +164,7 @@ def main() -> None:
         print(lines[-1], flush=True)
     print("\n".join(lines))
     if options.write:
-        write_section(DOCUMENT, "rendezvous", "\n".join(lines))
+        write_section(TRAINING_RESULTS, "rendezvous", "\n".join(lines))
 
 
 if __name__ == "__main__":

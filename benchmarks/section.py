@@ -2,6 +2,9 @@
 
 from pathlib import Path
 
+TRAINING_RESULTS = Path(__file__).parent / "results/training.md"
+"""Where the training benchmarks write. Copy changed main rows to docs/reference/training-benchmarks.md and README.md by hand."""
+
 
 def read_section(document: Path, name: str) -> str:
     """Returns the text between `<!-- NAME -->` and `<!-- end of NAME -->`. Raises ValueError if a marker is missing."""

@@ -27,7 +27,7 @@ import torch.distributed as dist
 from benchmarks import nccl_options
 from benchmarks.large_group import ADDRESSES, address_bytes
 from benchmarks.machine import cpu_seconds
-from benchmarks.section import write_section
+from benchmarks.section import TRAINING_RESULTS, write_section
 from raftkv._runtime.clock import SystemClock
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.store_endpoint import endpoint, endpoint_process
@@ -37,7 +37,6 @@ GROUPS = 20
 RANKS_PER_NODE = 8
 TIMEOUT = timedelta(seconds=60)
 CLOCK = SystemClock()
-DOCUMENT = Path(__file__).parent.parent / "docs" / "reference/training-benchmarks.md"
 CONTEXT = multiprocessing.get_context("forkserver")
 """Importing torch takes longer than most measurements, so all processes are forked from one that has imported it."""
 
@@ -282,7 +281,7 @@ def _addresses_table(cluster: RaftkvCluster, worlds: Sequence[int], rounds: int)
 
 
 def main() -> None:
-    """Prints the tables, and with --write inserts them into docs/reference/training-benchmarks.md."""
+    """Prints the tables, and with --write inserts them into benchmarks/results/training.md."""
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.stores",
         description="Measure raftkv's TCPStore endpoint and torch's own server with torch's client.",
@@ -301,7 +300,7 @@ def main() -> None:
         help="sizes of groups that only exchange addresses (default 256 512)",
     )
     parser.add_argument("--rounds", type=int, default=3, help="measurements for each median (default 3)")
-    parser.add_argument("--write", action="store_true", help="insert the tables into docs/reference/training-benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="insert the tables into benchmarks/results/training.md")
     options = parser.parse_args()
     CONTEXT.set_forkserver_preload(["torch.distributed", "raftkv_chaos.rigs.raftkv"])
     method = f"{options.clients} clients, {options.count} operations each; medians of {options.rounds} alternating rounds"
@@ -315,7 +314,7 @@ def main() -> None:
             lines += ["", *_addresses_table(cluster, options.large, options.rounds)]
     print("\n".join(lines))
     if options.write:
-        write_section(DOCUMENT, "stores", "\n".join(lines))
+        write_section(TRAINING_RESULTS, "stores", "\n".join(lines))
     nccl_options.report(options.rounds, write=options.write)
 
 
