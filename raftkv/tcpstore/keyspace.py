@@ -13,6 +13,7 @@ a third of the TTL, and grant it only if it does not exist then.
 
 Everything is linearizable, with three exceptions: `check` of the keys that NCCL polls, `set` of NCCL's trace keys (both in `nccl_keys`),
 and a client that reads the addresses of a gloo group after it has set its own (`gloo_addresses`).
+Clients share a read only if it is not sent yet: one in flight could return a state from before their call.
 """
 
 import asyncio
@@ -48,6 +49,7 @@ MAX_READ_BATCHES = 4
 MAX_MERGED_AMOUNT = 2**24
 """Adds up to this amount are merged. The sum of a batch then has far less than 64 bits."""
 BATCH_BYTES = 1024 * 1024
+"""A quarter of the HTTP/2 flow-control window, because the agent's heartbeats use the same connection."""
 
 
 @dataclass(frozen=True, slots=True)

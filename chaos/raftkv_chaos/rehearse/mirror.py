@@ -7,6 +7,7 @@ With the working directory /home/a and the hidden folder /home/a/out/run7:
     ROOT/home/a/out/run6 -> /home/a/out/run6    ROOT/home/a/out is a real folder without run7, so the program creates its own
 
 worker/guard.py stops a program before it writes through a link. The rehearsal then hides that path, and begins again.
+A mount namespace would need privileges that containers often lack.
 """
 
 import os
