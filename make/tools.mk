@@ -21,7 +21,7 @@ manifests:  # deploy/kubernetes from the Helm chart; needs helm
 
 # torch looks up the name of each address that it connects to, so a slow name server would decide the figures.
 bench-torch: TORCH_BENCH = RES_OPTIONS=attempts:0 PYTHONPATH="$(CURDIR)/.native" $(TORCH_VENV)/bin/python -m
-bench-torch: native $(TORCH_VENV)/.done  # kills and rendezvous beside c10d and etcd, TCPStore beside torch's own server: docs/reference/training-benchmarks.md
+bench-torch: native $(TORCH_VENV)/.done  # kills and rendezvous beside c10d and etcd, TCPStore beside torch's own server: benchmarks/results/training.md
 	$(TORCH_BENCH) benchmarks.kills
 	$(TORCH_BENCH) benchmarks.stores
 	$(TORCH_BENCH) benchmarks.rendezvous
