@@ -136,8 +136,9 @@ class DiskFault(Fault):
 
 DAMAGES = ("slow", "eio-write", "eio-sync", "enospc", "torn", "hung", "bit-flip", "misdirect", "rollback")
 """In this order: slow syncs; a failing write; a failing sync; a full disk; power loss during a write; writes that hang until the
-machine restarts at the end of the fault; a flipped bit in stored data; a write that lands in the place of another one. The
-last two have no effect until the next start or until the row is read.
+machine restarts at the end of the fault; a flipped bit in stored data; a write that lands in the place of another one; a
+volume that is replaced by an older copy of itself. `bit-flip` and `misdirect` have no effect until the next start or until the row
+is read.
 """
 
 
