@@ -649,7 +649,10 @@ class CallDispatcher:
         return isinstance(await self._read_through_quorum(endpoint), CallResult)
 
     async def _read_through_quorum(self, endpoint: ServerAddress) -> CallResult | Exception:
-        """Makes a linearizable read that every user may make. A partitioned leader fails it, unlike a Status call."""
+        """Makes a linearizable read that every user may make. A partitioned leader fails it, unlike a Status call.
+
+        etcd 3.4 answers it without a quorum.
+        """
         body = rpc.MemberListRequest(linearizable=True).SerializeToString()
         deadline = self.loop.time() + CONFIRMATION_S
         channel = self._channel(endpoint)
