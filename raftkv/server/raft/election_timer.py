@@ -2,6 +2,9 @@
 
 The timer restarts when a leader sends a message, when this node grants a vote and when a candidacy begins, and at nothing else
 (paper, Figure 2). Otherwise a candidate that cannot win could keep a better one from campaigning.
+
+When the leader's connection closes, followers start a pre-vote early. That is safe, because voters that still hear from the leader
+reject it. The voter with the next id after the leader's campaigns first, also if the leader only goes silent.
 """
 
 import random

@@ -9,6 +9,7 @@ The row of a reference is its head, a slice of the stored value, and its tail. A
 value with its last reference. Whole rows stay valid at any size: those of format 1, and of received snapshots.
 
 Numbers only grow. So RocksDB rarely rewrites the files of VALUES, and a salvage cannot match an outdated reference with another value.
+RocksDB's own blob files would still hold three copies.
 """
 
 from collections.abc import Callable, Iterable

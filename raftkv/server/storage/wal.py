@@ -22,6 +22,8 @@ batches while a newer one survives, which only their sequence numbers show:
 
 The manifest shows where the log must begin, and `wal_end` how far it must reach.
 
+RocksDB reuses log files only with the recovery modes that may drop records. So the files grow, and each sync also writes their size.
+
 Format (RocksDB wiki, "Write Ahead Log File Format"; db/log_format.h; db/write_batch.cc): blocks of 32 KiB contain records,
 which do not cross blocks: masked CRC-32C of type and payload (u32, little-endian), length of the payload (u16), type (u8),
 payload. A batch is one record or several (first, middle ..., last). It starts with its sequence number (u64) and the number of
