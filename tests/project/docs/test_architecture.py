@@ -1,6 +1,7 @@
-"""The tables and paths in ARCHITECTURE.md match the folders of the repository."""
+"""The diagram, the table and the paths in ARCHITECTURE.md match the folders of the repository."""
 
 import re
+import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -12,7 +13,7 @@ def rows(head: str) -> list[list[str]]:
     return [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
 
 
-PACKAGES, STAGES = rows("| package |"), rows("| package in `server/` |")
+PACKAGES = rows("| package |")
 
 
 def parts(folder: Path) -> set[str]:
@@ -23,22 +24,33 @@ def named(table: list[list[str]]) -> list[str]:
     return sorted(name.rstrip("/") for row in table for name in re.findall(r"`([^`]+)`", row[0]))
 
 
-def test_tables_name_each_part_of_the_package_once() -> None:
+def test_the_table_names_each_part_of_the_package_once() -> None:
     assert named(PACKAGES) == sorted(parts(ROOT / "raftkv"))
-    assert named(STAGES) == sorted(parts(ROOT / "raftkv" / "server"))
+
+
+def test_the_diagram_shows_the_layers_of_the_import_contracts() -> None:
+    lines = TEXT.split("```")[1].replace(".py", "   ").splitlines()[1:]
+    stages, purposes = lines[2].index("node"), lines[2].index("the process")
+    left = [set(re.findall(r"\w+", line[:stages])) for line in lines]
+    right = [set(line[stages:purposes].split()) for line in lines[:-1]] + [set(lines[-1].split())]
+    contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
+    for drawn, contract in zip((left, right), contracts, strict=False):
+        assert list(filter(None, drawn)) == [set(re.findall(r"\w+", layer)) for layer in contract["layers"]]
 
 
 def test_the_map_stays_short() -> None:
     assert len(TEXT.encode()) <= 10_000
 
 
-def test_every_row_says_what_a_folder_contains_and_when_to_change_it() -> None:
-    assert all(len(row) == 3 and all(row) for row in PACKAGES + STAGES)
+def test_every_row_names_files_to_start_at() -> None:
+    for packages, _, starts in PACKAGES:
+        folder = ROOT / "raftkv" / re.findall(r"`([^`]+)`", packages)[0]
+        assert all((folder / name).exists() or (ROOT / name).exists() for name in re.findall(r"`([^`]+)`", starts)), starts
 
 
 def test_files_and_folders_that_the_map_names_exist() -> None:
     designs = [(ROOT / page).read_text() for page in re.findall(r"docs/internals/[a-z-]+\.md", TEXT)]
-    paths = re.findall(r"`((?:[a-z0-9_]+/)+(?:[a-z0-9_]+\.py)?)`", "\n".join([TEXT, *designs]))
+    paths = re.findall(r"`((?:[a-z0-9_]+/)+(?:[a-z0-9_]+\.py)?)`", "\n".join([re.sub(r"(?m)^\|.*", "", TEXT), *designs]))
     roots = (ROOT / "raftkv", ROOT / "raftkv/server", ROOT / "raftkv/server/state", ROOT)
     assert len(paths) > 50
     assert [path for path in paths if not any((root / path).exists() for root in roots)] == []
