@@ -33,7 +33,8 @@ from benchmarks.kills import CLOCK, LIMIT_S
 from benchmarks.section import TRAINING_RESULTS, write_section
 from raftkv._runtime.clock import unix_time
 from raftkv.client import BlockingClient
-from raftkv.preloaded.server import PreloadedServer, worker_behind
+from raftkv.preloaded.proxies import worker_behind
+from raftkv.preloaded.server import PreloadedServer
 from raftkv.testing.ports import Ports
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.torchrun import PRELOADED, TORCHRUN, Torchrun, TorchrunJob, descendants, rendezvous_flags

@@ -18,6 +18,7 @@ simulator runs it too (raftkv_chaos.sim.members).
 
 Silence may be a pause of any length, so it leads only to steps that lose nothing: a restart, or a change that a quorum must commit.
 The exception is a first start by a majority, for which the user vouches.
+One peer's word does not set data aside: it may belong to another cluster with the same flags, and thus the same member ids.
 """
 
 from collections.abc import Mapping, Sequence

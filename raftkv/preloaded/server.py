@@ -117,14 +117,6 @@ class PreloadedServer:
                 os.write(pipe.fileno(), request)
 
 
-def worker_behind(pid: int) -> int:
-    """For the agent: the process id of the worker if `pid` is a proxy, otherwise `pid`. A proxy forwards signals to a whole group."""
-    try:
-        return int(str((Path(os.environ[ADDRESS]).parent / str(pid)).readlink()))
-    except KeyError, OSError:
-        return pid
-
-
 class ForkedProcess(NamedTuple):
     """A forked process."""
 

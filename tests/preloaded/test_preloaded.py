@@ -12,7 +12,8 @@ from typing import NamedTuple
 import pytest
 
 from raftkv.preloaded import ADDRESS
-from raftkv.preloaded.server import PreloadedServer, worker_behind
+from raftkv.preloaded.proxies import worker_behind
+from raftkv.preloaded.server import PreloadedServer
 
 PRELOADED = "ftplib"
 """A module that no program here imports."""

@@ -7,7 +7,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from raftkv.client import BlockingClient
-from raftkv.preloaded.server import worker_behind
+from raftkv.preloaded.proxies import worker_behind
 from raftkv.testing.ports import Ports
 from tests.embed.user_tls import user_tls
 from tests.torch.agents import PATIENCE_S, Agent, agents, descendants, wait_until

@@ -18,7 +18,8 @@ from unittest.mock import patch
 
 import psutil
 
-from raftkv.preloaded.server import PreloadedServer, worker_behind
+from raftkv.preloaded.proxies import worker_behind
+from raftkv.preloaded.server import PreloadedServer
 from raftkv_chaos.rigs.torchrun import PRELOADED
 from tests.torch.adoption import C10D, STATIC, Nodes
 from tests.torch.agents import CLOCK, descendants

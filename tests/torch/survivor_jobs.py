@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import NamedTuple
 from unittest.mock import patch
 
-from raftkv.preloaded.server import PreloadedServer, worker_behind
+from raftkv.preloaded.proxies import worker_behind
+from raftkv.preloaded.server import PreloadedServer
 from raftkv_chaos.rigs.torchrun import PRELOADED, rendezvous_flags
 from tests.torch.agents import AgentsOfJob, wait_until
 

@@ -41,7 +41,7 @@ from raftkv.client.jobs.preemption import SHUTDOWN_TIMEOUT
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.errors import RaftKVError
 from raftkv.pb import rendezvous as pb
-from raftkv.preloaded.server import worker_behind
+from raftkv.preloaded.proxies import worker_behind
 from raftkv.torch._launch.diagnosis import Diagnosis
 from raftkv.torch._launch.failures import POLL_S, WorkerFailure
 from raftkv.torch._launch.kept_workers import KeptWorkers

@@ -16,7 +16,7 @@ from raftkv.client.loop_thread import run_on_loop
 from raftkv.errors import RaftKVError
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import End, Evidence
-from raftkv.preloaded.server import worker_behind
+from raftkv.preloaded.proxies import worker_behind
 from raftkv.torch._launch.failures import WorkerDiagnosis, WorkerFailure
 from raftkv.torch._launch.launcher import under_torchrun
 from raftkv.torch._launch.listeners import listening_hosts

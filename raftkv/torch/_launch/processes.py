@@ -12,7 +12,7 @@ from raftkv.client.jobs.observers import Observation
 from raftkv.client.jobs.samples import Samples
 from raftkv.client.jobs.tracks import Track
 from raftkv.pb.rendezvous import Stack, StacksRequest, WorkerProcess, WorkerReading
-from raftkv.preloaded.server import worker_behind
+from raftkv.preloaded.proxies import worker_behind
 from raftkv.torch._launch.failures import SEARCH_S, WorkerDiagnosis, described
 from raftkv.training.observer.sitecustomize import STACK, THREADS
 from raftkv.training.round_end.record import activity_text

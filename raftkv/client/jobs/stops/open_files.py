@@ -9,7 +9,7 @@ from pathlib import Path
 
 from raftkv._runtime.clock import SystemClock
 from raftkv.client.jobs.attempts import parent_process
-from raftkv.preloaded.server import worker_behind
+from raftkv.preloaded.proxies import worker_behind
 
 PROGRESS_BYTES = 64 << 10
 """More than a log grows during a stop."""
