@@ -2,7 +2,8 @@
 
 import re
 import shutil
-from collections.abc import Callable, Iterator
+from collections import deque
+from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -19,8 +20,6 @@ from raftkv.server.storage.shared_values import whole_row
 log = structlog.get_logger(__name__)
 
 _MANIFEST = re.compile("MANIFEST-[0-9]+")
-_POSITION_BYTES = 256
-"""The search for the end of a damaged block tells rows apart by so many of their first bytes."""
 
 
 def copy_remains(directory: Path, copy: Path) -> None:
@@ -57,33 +56,19 @@ class Remains:
             raise storage_error(f"salvage {directory}", error) from error
         self._generation = int(recorded) if recorded in generations else min(map(int, generations), default=0)
 
-    def rows(self, table: Table, key_of: Callable[[bytes], bytes] = bytes) -> Iterator[Row]:
-        """The readable rows of a table, in order. Logs each unreadable range by the `key_of` the rows around it.
-
-        Older rows of that range, in other files, are left out too: they would pass for the newest.
-        """
+    def rows(self, table: Table) -> Iterator[Row]:
+        """The stored rows of a table in order. Raises StorageError at a damaged block."""
         name = family_name(table, self._generation)
-        if name not in self._names:
-            return
-        family = self._database.get_column_family(name)
-        first: bytes | None = b""
-        while first is not None:
-            last = b""
-            try:
-                for row in scan(family, first, None, reverse=False):
-                    last = row[0]
-                    yield row
-            except StorageError as error:
-                first = _next_readable(family, last or first)
-                log.warning(
-                    "rows are unreadable: keys in this range are lost only if both LIVE and HISTORY have this warning for them",
-                    table=table.name,
-                    after=key_of(last).decode(errors="backslashreplace"),
-                    before=key_of(first or b"").decode(errors="backslashreplace"),
-                    reason=str(error).replace(str(self._scratch), str(self._directory)),
-                )
-            else:
-                return
+        if name in self._names:
+            yield from scan(self._database.get_column_family(name), b"", None, reverse=False)
+
+    def damage(self, table: Table) -> str | None:
+        """Reads a whole table. Returns the error of its first damaged block, which names the file."""
+        try:
+            deque(self.rows(table), maxlen=0)
+        except StorageError as error:
+            return str(error).replace(str(self._scratch), str(self._directory))
+        return None
 
     def whole(self, row: bytes) -> bytes | None:
         """The row that a stored one stands for; None if its value is damaged or missing."""
@@ -96,40 +81,8 @@ class Remains:
         self._database.close()
 
 
-def _next_readable(family: Rdict, last: bytes) -> bytes | None:
-    """Returns the key of the first row after the damaged blocks that follow `last`; None at the end of the table.
-
-    RocksDB does not report the keys of a block. So this is an exponential search for a position at which a seek succeeds.
-    """
-
-    def key_at(position: int) -> bytes | None:
-        return next((key for key, _ in scan(family, position.to_bytes(_POSITION_BYTES), None, reverse=False)), None)
-
-    def can_seek(position: int) -> bool:
-        try:
-            key_at(position)
-        except StorageError:
-            return False
-        return True
-
-    end = 256**_POSITION_BYTES
-    failed = int.from_bytes(last[:_POSITION_BYTES].ljust(_POSITION_BYTES, b"\0"))
-    step = 1
-    while failed + step < end and not can_seek(failed + step):
-        failed += step
-        step *= 2
-    readable = min(failed + step, end)
-    while readable - failed > 1:
-        middle = (failed + readable) // 2
-        if can_seek(middle):
-            readable = middle
-        else:
-            failed = middle
-    return key_at(readable) if readable < end else None
-
-
 def _open_or_repair(path: Path) -> Rdict:
-    """A repair needs no manifest, but drops the log's writes to tables without a table file."""
+    """A repair needs no manifest, but drops each file with a damaged block, and the log's writes to tables without a file."""
     try:
         return _open(path)
     except Exception as error:  # noqa: BLE001 - rocksdict raises nothing more specific

@@ -200,27 +200,50 @@ def test_a_salvage_keeps_the_last_writes_after_the_loss_of_the_only_file_with_la
     assert {key: found.get(key) for key in values} == values | {b"/first": None}
 
 
-@pytest.mark.parametrize("damaged", [(100, 300), (0, 399), (200, 200)], ids=["apart", "first and last", "the same key"])
-def test_a_salvage_reads_past_damaged_blocks_of_both_tables(damaged, raftkv_node, tmp_path):
+def damage_blocks(node, table, values):
+    """Returns the one file of a table, in which it has overwritten a part of each value."""
+    (file,) = (file for file in node.data.glob("*.sst") if table in file.read_bytes())
+    for value in values:
+        file.write_bytes(file.read_bytes().replace(value[500:520], bytes(20)))
+    return file
+
+
+@pytest.mark.parametrize("table", [b"live.0", b"history.0"])
+def test_damaged_blocks_of_one_table_lose_no_key_and_bring_back_none(table, raftkv_node, tmp_path):
     (node,) = raftkv_node.nodes
-    values = {b"/%03d" % number: os.urandom(1000) for number in range(400)}
+    values = {b"/%02d" % number: os.urandom(10_000) for number in range(40)}  # a value ends its block, before its tombstone
     with BlockingClient(node.endpoint, timeout=60) as client:
         for key, value in values.items():
             client.put(key, value)
+        for key in list(values)[::2]:
+            client.delete(key)
+            del values[key]
         client.defragment()
     node.process.terminate()
-    for table, number in zip((b"live.0", b"history.0"), damaged, strict=True):
-        (file,) = (file for file in node.data.glob("*.sst") if table in file.read_bytes())
-        file.write_bytes(file.read_bytes().replace(values[b"/%03d" % number][500:520], bytes(20)))
-    for file in node.data.glob("[0-9]*.log"):
+    damage_blocks(node, table, list(values.values())[3::4])
+    assert salvaged(node, tmp_path)[0] == values
+
+
+def test_a_salvage_refuses_damaged_blocks_in_both_tables_and_its_remedy_keeps_the_other_files(raftkv_node, tmp_path):
+    (node,) = raftkv_node.nodes
+    early, late = os.urandom(1000), os.urandom(1000)
+    with BlockingClient(node.endpoint, timeout=60) as client:
+        client.put("/early", early)
+        client.put("/synced", "", lease=client.lease_grant(600).ID)  # by now the first put is in the tables
+        client.defragment()
+        files = [damage_blocks(node, table, [early]) for table in (b"live.0", b"history.0")]
+        client.put("/late", late)
+    node.process.terminate()
+    damaged = node.data.rename(tmp_path / "refused")
+    refusal = restore(node, damaged, "--salvage", "--allow-anonymous").splitlines()[-1]
+    assert "move the files" in refusal
+    assert not node.data.exists()
+    named = [Path(name) for name in re.findall(r"/\S+\.sst", refusal)]
+    assert named == [damaged / file.name for file in files]
+    for file in named:
         file.unlink()
-    found, printed = salvaged(node, tmp_path)
-    assert found.items() <= values.items()
-    gaps = [re.search(r"after=(\S*) before=(\S*)", line).groups() for line in printed if "rows are unreadable" in line]
-    assert len(gaps) == 2
-    lost = {key.decode() for key in values.keys() - found.keys()}
-    assert lost == {key.decode() for key in values if all(after < key.decode() < (before or "~") for after, before in gaps)}
-    assert len(lost) in (range(1, 10) if damaged[0] == damaged[1] else [0])
+    damaged.rename(node.data)
+    assert salvaged(node, tmp_path)[0] == {b"/late": late}
 
 
 def test_a_salvage_keeps_the_table_files_that_an_outdated_manifest_lacks(raftkv_node, tmp_path):

@@ -1,6 +1,7 @@
 """Builds a consistent store from the keys that are left in a damaged data directory (`raftkv snapshot restore --salvage`).
 
 LIVE and HISTORY both have each value, and reach their table files at different times. So a key gets the newer version of the two.
+A table with a damaged block is not used at all, because that block may have the deletion of a key whose value is readable.
 A large value is stored once. If it is damaged, its key is left out and named: an earlier version would pass for the newest.
 If the tables are complete, the committed entries of the log are applied first, because the last ones may not have reached them.
 That needs a write-ahead log which ends at its first broken record. Intact ones may follow it, so an uncut copy is read as well.
@@ -56,14 +57,15 @@ class _Version(NamedTuple):
 def salvage_keys(source: Path, engine: Engine, scratch: Path, *, allow_anonymous: bool) -> None:
     """Writes the keys to an empty engine, without a sync. Needs room for two copies of `source` in the folder `scratch`.
 
-    Raises SnapshotFileError, unless `allow_anonymous` is set or the files prove that authentication was off.
+    Raises SnapshotFileError if both LIVE and HISTORY have damaged blocks. Also raises it unless `allow_anonymous` is set or the files
+    prove that authentication was off.
     """
     if not source.is_dir() or not (any(source.glob("[0-9]*.sst")) or any(source.glob("[0-9]*.log"))):
         raise SnapshotFileError(f"{source}: --salvage takes a data directory of raftkv that still has files *.sst or *.log")
     with TemporaryDirectory(dir=scratch) as folder, ExitStack() as stack:
         paths = _make_copies(source, Path(folder))
         copies = [stack.enter_context(closing(Remains(source, copy))) for copy in paths]
-        was_on = any(row == ENABLED_ROW for copy in copies for row, _ in copy.rows(Table.AUTH))
+        was_on = any(row == ENABLED_ROW for copy in copies if not copy.damage(Table.AUTH) for row, _ in copy.rows(Table.AUTH))
         is_whole = paths[0].name == _APPLIED and (source / SYNCED).exists()  # only that file shows a lost end of the log
         if (was_on or not is_whole) and not allow_anonymous:
             raise SnapshotFileError(
@@ -126,11 +128,23 @@ def _apply_log(engine: Engine) -> None:
 
 
 def _versions(remains: Remains, copy: int) -> Iterator[_Version]:
+    """Raises SnapshotFileError."""
     live = (_Version(key, compared_number(row_head(row), key, Compare.MOD), row, copy) for key, row in remains.rows(Table.LIVE))
     history = (
         _Version(layout.decode_key(row), layout.decode_revision(row)[0], encoded, copy)
-        for row, encoded in remains.rows(Table.HISTORY, layout.decode_key)
+        for row, encoded in remains.rows(Table.HISTORY)
     )
+    of_live, of_history = remains.damage(Table.LIVE), remains.damage(Table.HISTORY)
+    if of_live and of_history:
+        raise SnapshotFileError(
+            f"both tables that have the keys are damaged ({of_live}; {of_history}). To salvage the rest, move the files in these "
+            "errors out of the data directory, and repeat the command. Their keys will be missing or outdated"
+        )
+    if of_live or of_history:
+        log.warning(
+            "one of the two tables that have the keys is damaged, so only the other is used", reason=of_live or of_history
+        )
+        return history if of_live else live
     return iter(heapq.merge(live, history))
 
 
