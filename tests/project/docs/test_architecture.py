@@ -29,9 +29,9 @@ def test_the_table_names_each_part_of_the_package_once() -> None:
 
 
 def test_the_diagram_shows_the_layers_of_the_import_contracts() -> None:
-    lines = TEXT.split("```")[1].replace(".py", "   ").splitlines()[1:]
-    stages, purposes = lines[2].index("node"), lines[2].index("the process")
-    left = [set(re.findall(r"\w+", line[:stages])) for line in lines]
+    lines = TEXT.split("```")[1].replace(".py", "   ").splitlines()[3:]
+    stages, purposes = lines[0].index("node"), lines[0].index("the process")
+    left = [set(line[:stages].split()) for line in lines]
     right = [set(line[stages:purposes].split()) for line in lines[:-1]] + [set(lines[-1].split())]
     contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
     for drawn, contract in zip((left, right), contracts, strict=False):
