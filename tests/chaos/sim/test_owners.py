@@ -45,6 +45,7 @@ ORPHANS = {
     "outlives its quotas": [(Table.STATE, b"quota_use/a", bytes(16))],
     "outlives its removal": [(Table.STATE, b"removed/" + ID, b""), (Table.MEMBERS, ID, b"")],
     "outlives its row": [live(b"/raftkv/rendezvous/j/job")],
+    "outlives its job": [live(b"/raftkv/rendezvous/j/discarded")],
 }
 """The last row of each has no owner."""
 

@@ -23,7 +23,7 @@ from raftkv.server.storage.engine import Table
 from raftkv_chaos.sim.checks.violation import ViolationError
 
 CLIENTS_KINDS = frozenset({"config", "stacks"})
-"""Clients write these keys of a job, also before it exists. Each other key shows a row."""
+"""Clients write these keys of a job, also before it exists. Each other key shows a row, except the list of discards."""
 
 
 def check_owners(machine: StateMachine) -> None:
@@ -87,8 +87,11 @@ def _jobs(machine: StateMachine) -> Iterator[str]:
         if not _has_owner(machine, machine.rendezvous.jobs[job], kind, name, value):  # a row without its job fails the load
             yield f"the row {row} outlives its owner"
     for key, _ in machine._state.scan(Table.LIVE, PREFIX.encode(), prefix_end(PREFIX.encode())):
-        _, kind, _ = parts_of(key.decode())
-        if kind not in CLIENTS_KINDS and key.decode() not in rows:
+        job, kind, _ = parts_of(key.decode())
+        if kind == "discarded":  # clients write it, but only while the job exists
+            if job not in machine.rendezvous.jobs:
+                yield f"the key {key.decode()} outlives its job"
+        elif kind not in CLIENTS_KINDS and key.decode() not in rows:
             yield f"the key {key.decode()} outlives its row"
 
 

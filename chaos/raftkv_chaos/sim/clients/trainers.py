@@ -28,6 +28,7 @@ from raftkv.errors import (
     NodeExcludedError,
     NodeReplacedError,
     PreemptedError,
+    QuotaExceededError,
     RoundOverError,
 )
 from raftkv.pb import rendezvous as pb
@@ -330,7 +331,8 @@ class Trainer(Program):
             if self.rng.random() < 0.5:
                 self._note("discard", latest.step)
                 self.survivors.record.discarded.add(latest.step)
-                await job.discard(latest.step)
+                with suppress(QuotaExceededError):  # the only call of a job that a full quota rejects
+                    await job.discard(latest.step)
         last = ENDLESS if self.calm else shared.program_steps.setdefault(place.job, self.rng.randint(10, 80))
         steps = shared.steps.setdefault(world.token, range(first, last))
         self.endless_world = world if steps.stop == ENDLESS else None
