@@ -3,7 +3,7 @@
 from pathlib import Path
 
 TRAINING_RESULTS = Path(__file__).parent / "results/training.md"
-"""Where the training benchmarks write. Copy changed main rows to docs/reference/training-benchmarks.md and README.md by hand."""
+"""The output of the training benchmarks. Copy changed main rows to docs/reference/training-benchmarks.md and README.md by hand."""
 
 
 def read_section(document: Path, name: str) -> str:

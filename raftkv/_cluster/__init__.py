@@ -1,1 +1,1 @@
-"""What members, embedding and commands share: settings, certificates, and the rules for membership and health."""
+"""Member settings, TLS, and the rules for membership and health, shared by the server, embedded members and the CLI."""

@@ -1,1 +1,1 @@
-"""What clients and members share on the network: wire formats, name lookups, keepalive and tracing."""
+"""Wire formats, DNS lookups, TCP keepalive and tracing, shared by clients and members."""

@@ -1,1 +1,1 @@
-"""What a process needs from its machine: time, memory, files, log lines, and the text of settings."""
+"""Clocks, available memory, atomic files, log lines, and the parsing of settings."""

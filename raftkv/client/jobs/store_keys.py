@@ -1,4 +1,4 @@
-"""Where the keys of a job's stores are: /raftkv/store/<job>/<round>/, with both parts quoted as in a URL."""
+"""The key prefix of a job's stores: /raftkv/store/<job>/<round>/, with both parts quoted as in a URL."""
 
 from urllib.parse import quote
 
