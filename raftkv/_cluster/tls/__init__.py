@@ -3,7 +3,7 @@
 
 from raftkv import require
 
-require("cryptography", "raftkv._cluster.tls, which the server and raftkv.jax use,")
+require("cryptography", "TLS, which the server and raftkv.jax use,")
 
 from raftkv._cluster.tls.contexts import ClientTLS, ServerTLS
 from raftkv._cluster.tls.listener import PendingConnection, TLSListener
