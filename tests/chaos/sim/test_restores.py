@@ -7,12 +7,12 @@ from raftkv.server.state.lease import Lessor
 from raftkv.server.state.mvcc import MvccStore
 from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.restores import run_seed
-from tests.campaigns import campaign
+from tests.campaigns import seeds
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", range(campaign(6, 200)))
+@pytest.mark.parametrize("seed", seeds(range(6), range(200)))
 def test_restored_holds_expire_and_no_token_returns(seed):
     run_seed(seed)
 

@@ -19,7 +19,7 @@ from raftkv.server.storage.remains import Remains
 from raftkv.server.storage.rocks import RocksEngine
 from raftkv.server.storage.rocks_options import RocksOptions
 from raftkv.server.storage.shared_values import MAGIC
-from tests.campaigns import campaign
+from tests.campaigns import seeds
 from tests.server.storage.damages import files_of, write_files
 
 TINY = RocksOptions(large_row_bytes=100)
@@ -219,7 +219,7 @@ def read_in_each_way(reader):
     return state
 
 
-@pytest.mark.parametrize("seed", range(campaign(3, 300)))
+@pytest.mark.parametrize("seed", seeds(range(3), range(300)))
 def test_all_reads_agree_no_reference_dangles_and_no_value_is_unused(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(journal, "MAX_DELETED_KEYS", 2)
     monkeypatch.setattr(journal, "PART_ROWS", 3)
