@@ -68,6 +68,19 @@ def test_every_module_can_be_imported(run):
         assert any(package in needs for name, needs in OPTIONAL.items() if f"{module}.".startswith(f"{name}.")), module
 
 
+def test_the_signatures_of_the_clients_can_be_inspected(run):
+    """That evaluates the annotations, in which protobuf's enums meet `|`."""
+    program = """
+        import inspect
+        from raftkv.client import BlockingClient, Client
+
+        for client in (Client, BlockingClient):
+            for name, method in inspect.getmembers(client, inspect.isfunction):
+                print(name, inspect.signature(method))
+    """
+    assert "alarm_disarm (self" in run("python", "-c", program)
+
+
 @pytest.mark.parametrize("transport", ["builtin", "grpcio"])
 def test_writes_and_an_election_survive_a_killed_leader(run, transport):
     program = f"""
