@@ -28,13 +28,13 @@ def lock(endpoint, prefix):
 
 async def test_the_largest_count_fits_into_a_transaction(client, prefix):
     gpus = client.semaphore(prefix + "g", MAX_COUNT + 1, count=MAX_COUNT, label="x" * 255)
-    async with gpus as held:
-        assert held.slots == tuple(range(MAX_COUNT))
-        with pytest.raises(TimeoutError):
-            await gpus.acquire(timeout=0.2)
-        successor = asyncio.get_running_loop().create_task(gpus.acquire())
-        await client.delete(held.key)
-        await held.release()
+    held = await gpus.acquire()
+    assert held.slots == tuple(range(MAX_COUNT))
+    with pytest.raises(TimeoutError):
+        await gpus.acquire(timeout=0.2)
+    successor = asyncio.get_running_loop().create_task(gpus.acquire())
+    await client.delete(held.key)
+    await held.release()
     await (await successor).release()
 
 

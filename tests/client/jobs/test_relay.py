@@ -231,6 +231,7 @@ async def test_a_call_during_an_outage_raises_connect_error_and_is_not_applied_l
             assert not connected([patient])
 
 
+@pytest.mark.builtin_transport
 async def test_an_agent_closes_a_connection_that_it_no_longer_uses(endpoint):
     async with world_of(endpoint, "spare", 0, size=1) as ((node,), _, clients):
         await clients[0].status(endpoint=endpoint.replace("127.0.0.1", "localhost"))
@@ -254,6 +255,7 @@ async def agent_process(endpoint, name, hang_timeout_ms=0):
 
 
 @pytest.mark.slow
+@pytest.mark.builtin_transport
 async def test_steps_and_notices_pass_an_agent_that_is_stopped_or_dead(endpoint, client, monkeypatch):
     monkeypatch.setattr(relay_link, "IDLE_PING_S", 0.05)
     async with agent_process(endpoint, "stalls") as (agent, place), Client(endpoint, timeout=60) as own:
