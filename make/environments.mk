@@ -23,7 +23,7 @@ $(VENV)/.applications: $(VENV)/.dev
 	touch $@
 
 # Mooncake links Debian's libibverbs, also where it uses only TCP.
-IBVERBS = apt-get download -qq libibverbs1 libnl-3-200 libnl-route-3-200 libnuma1
+IBVERBS = apt-get download -qq libibverbs1 ibverbs-providers libnl-3-200 libnl-route-3-200 libnuma1
 $(SOFTWARE)/.done: $(BIN)/uv tests/interop/software/requirements.txt
 	$(BIN)/python -m venv --without-pip $(SOFTWARE)
 	$(call install,$(SOFTWARE),-r tests/interop/software/requirements.txt)
