@@ -1,4 +1,4 @@
-"""Nodes of raftkv end while kubectl works: it sees no error."""
+"""Nodes of raftkv end while kubectl works."""
 
 import itertools
 import threading
@@ -31,7 +31,7 @@ class Writer:
     def wait_for(self, count):
         """Waits until `count` more objects were created."""
         goal = len(self.created) + count
-        self._plane.wait_until(lambda: len(self.created) >= goal or self.errors, "objects are created")
+        self._plane.wait_until(lambda: len(self.created) >= goal or len(self.errors) > 1, "objects are created")
 
     def __enter__(self):
         self._thread.start()
@@ -48,7 +48,8 @@ def listed(plane, namespace):
     ).split()
 
 
-def test_a_killed_leader_costs_no_request(plane, storage, namespace):
+def test_a_killed_leader_costs_at_most_the_request_that_it_was_serving(plane, storage, namespace):
+    """etcd's client does not repeat a write whose outcome is unknown."""
     with Writer(plane, namespace) as writer:
         writer.wait_for(1)
         leader = storage.leader()
@@ -56,8 +57,11 @@ def test_a_killed_leader_costs_no_request(plane, storage, namespace):
         writer.wait_for(3)
         leader.start()
         storage.wait_ready()
-    assert writer.errors == []
-    assert sorted(listed(plane, namespace)) == sorted(writer.created)
+    assert len(writer.errors) <= 1
+    assert all("code = Unavailable" in error for error in writer.errors)
+    stored = set(listed(plane, namespace))
+    assert stored >= set(writer.created)
+    assert len(stored) <= len(writer.created) + len(writer.errors)
 
 
 def test_a_rolling_restart_costs_no_request(plane, storage, namespace):

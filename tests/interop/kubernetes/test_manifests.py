@@ -62,7 +62,7 @@ def test_the_manual_leads_to_a_cluster_that_admits_the_trainers_only_to_their_ke
     (tmp_path / "exec").write_text("\n".join(line.removeprefix(EXEC) for line in commands if line.startswith(EXEC)))
     (tmp_path / "trainers.yaml").write_text(yaml.safe_dump_all(trainers()))
 
-    assert run_pods(tmp_path, "manual").count("permission denied") == 2
+    assert run_pods(tmp_path, "manual").count("Error: etcdserver: permission denied") == 2
     assert len(list((tmp_path / "backups").glob("*.snapshot"))) == 1
 
 
