@@ -79,7 +79,7 @@ def test_worker_that_gets_the_signal_before_its_agent_and_exits_with_0_pauses_th
 @pytest.mark.exhaustive
 def test_node_whose_workers_have_stopped_for_the_signal_of_another_node_joins_the_next_round(endpoints, job, tmp_path):
     a, b = (
-        torchrun(name, endpoints, job.job, tmp_path, "ttl=10", nodes="2", script=script)
+        torchrun(name, endpoints, job.job, tmp_path, "ttl=10,scheduler_job=one", nodes="2", script=script)
         for name, script in (("a", "true"), ("b", SAVES_ON_SIGTERM))
     )
     with agents(a, b):

@@ -270,7 +270,7 @@ def lost_node_is_replaced(on):
 
 @situation("0/2 exit -9; 1/2 exit 1", ours="0/2 exit -9; 0/1 1/2 exit 0", row="the first node is lost")
 def first_node_is_lost(on):
-    first, second = (on.start(node, "--nnodes=1:2 --max-restarts=1", until_size(1)) for node in "ab")
+    first, second = (on.start(node, "--nnodes=1:2 --max-restarts=1", until_size(1), ours="write_timeout=1") for node in "ab")
     second.until_ran()
     first.until_ran().kill()
 
