@@ -84,7 +84,11 @@ def cli(on, *arguments):
         ("ends_early", {}, rf"first cause: 2 ranks waited .* ranks 2, 3 on {B}, which had already finished"),
         ("ends_early_and_destroys", {}, rf"first cause: 2 ranks waited .* ranks 2, 3 on {B}, which had already finished"),
         ("hanging_pipeline.py deadlock", {}, NOBODY if HAS_RECORDER else f"{NOBODY}|collective; at most a suspect"),
-        ("saves_after_fewer_batches", {}, rf"first cause: 2 ranks waited .* ranks 2, 3 on {B}, which .* process groups"),
+        (
+            "saves_after_fewer_batches",
+            {"TIMEOUT_S": "60"},
+            rf"first cause: 2 ranks waited .* ranks 2, 3 on {B}, which .* process groups",
+        ),
         ("loses_its_link", {"TIMEOUT_S": "60"}, rf"{NOBODY}.*\n.*No node has reported another error"),
         (
             "hanging_pipeline.py recv",

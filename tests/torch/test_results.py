@@ -57,10 +57,10 @@ def test_sigterm_to_the_agent_of_a_plain_script_leaves_the_job_open_for_the_requ
         assert (requeued.wait(), requeued.said("training"), job.status().outcome) == (0, ["training"], pb.SUCCEEDED)
 
 
-def torchrun(name, endpoints, job, folder, conf, *, nodes="1", script=SAVES_ON_SIGTERM):
+def torchrun(name, endpoints, job, folder, conf, *, nodes="1", script=SAVES_ON_SIGTERM, **variables):
     arguments = [f"--nnodes={nodes}", "--rdzv-backend=raftkv", f"--rdzv-endpoint={endpoints}", f"--rdzv-id={job}"]
     arguments += [f"--rdzv-conf=node={name},requeue_exit_code=75,{conf}", "--no-python", "sh", "-c", script]
-    return Agent(name, arguments, folder=folder, environment={})
+    return Agent(name, arguments, folder=folder, environment=variables)
 
 
 def test_worker_that_gets_the_signal_before_its_agent_and_exits_with_0_pauses_the_job(endpoints, job, tmp_path):
@@ -79,7 +79,7 @@ def test_worker_that_gets_the_signal_before_its_agent_and_exits_with_0_pauses_th
 @pytest.mark.exhaustive
 def test_node_whose_workers_have_stopped_for_the_signal_of_another_node_joins_the_next_round(endpoints, job, tmp_path):
     a, b = (
-        torchrun(name, endpoints, job.job, tmp_path, "ttl=10,scheduler_job=one", nodes="2", script=script)
+        torchrun(name, endpoints, job.job, tmp_path, "ttl=10,scheduler_job=one", nodes="2", script=script, PET_MAX_RESTARTS="1")
         for name, script in (("a", "true"), ("b", SAVES_ON_SIGTERM))
     )
     with agents(a, b):

@@ -96,7 +96,8 @@ def splits_its_data():
     dist.init_process_group("gloo")
     wrapper, (data, _) = DistributedDataParallel(MODEL), random_split(DATA, [48, 16])
     random.shuffle(data.indices)
-    loader = DataLoader(data, batch_sampler=checkpoint.ElasticSampler(data, global_batch=8), num_workers=1)
+    sampler = checkpoint.ElasticSampler(data, global_batch=8)
+    loader = DataLoader(data, batch_sampler=sampler, num_workers=1, multiprocessing_context="fork")
     with steps(checkpoint.state_of(MODEL, OPTIMIZER), loader=loader) as loop:
         for step in loop:
             kill_once(step)
