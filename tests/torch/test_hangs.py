@@ -84,11 +84,7 @@ def cli(on, *arguments):
         ("ends_early", {}, rf"first cause: 2 ranks waited .* ranks 2, 3 on {B}, which had already finished"),
         ("ends_early_and_destroys", {}, rf"first cause: 2 ranks waited .* ranks 2, 3 on {B}, which had already finished"),
         ("hanging_pipeline.py deadlock", {}, NOBODY if HAS_RECORDER else f"{NOBODY}|collective; at most a suspect"),
-        (
-            "saves_after_fewer_batches",
-            {"TIMEOUT_S": "60"},
-            rf"first cause: 2 ranks waited .* ranks 2, 3 on {B}, which .* process groups",
-        ),
+        ("saves_after_fewer_batches", {}, rf"first cause: 2 ranks waited .* ranks 2, 3 on {B}, which .* process groups"),
         ("loses_its_link", {"TIMEOUT_S": "60"}, rf"{NOBODY}.*\n.*No node has reported another error"),
         (
             "hanging_pipeline.py recv",
@@ -103,7 +99,8 @@ def cli(on, *arguments):
     ],
 )
 def test_last_lines_of_every_node_name_the_awaited_rank_or_none(on, program, variables, expected):
-    ours = "write_timeout=5" if "TIMEOUT_S" in variables else ""  # these workers would go on for minutes
+    works_for_minutes = "TIMEOUT_S" in variables or program in {"saves_after_fewer_batches", "hanging_pipeline.py deadlock"}
+    ours = "write_timeout=5" if works_for_minutes else ""
     for launcher in start(on, program, ours=ours, **variables):
         assert re.search(expected, last_lines(launcher))
 
