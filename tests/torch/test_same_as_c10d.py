@@ -225,7 +225,8 @@ def failure_after_another_node_has_finished(on):
 
 @situation("0/1 ready saved exit 1", ours="0/1 ready saved exit 75", row="a signal ends torchrun")
 def sigterm_reaches_the_handler_of_the_script(on):
-    on.start(work="trap 'note saved; exit 0' TERM; note ready; await never").until_ran(2).process.terminate()
+    """torch passes on no signal that arrives while it still starts the worker, so the worker first sleeps."""
+    on.start(work="trap 'note saved; exit 0' TERM; sleep 2; note ready; await never").until_ran(2).process.terminate()
 
 
 @situation("0/1 exit 1; 0/1 exit 0", ours="0/1 exit 75; 0/1 exit 0", row="a signal ends torchrun")
