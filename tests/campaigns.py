@@ -10,9 +10,9 @@ def campaign(short, full):
     return full if FULL else short
 
 
-def seeds(short, full):
+def seeds(short, full=None):
     """The seeds of a generator. `RAFTKV_SEEDS=A..B` replaces them by those from A to B-1."""
     if chosen := os.environ.get("RAFTKV_SEEDS"):
         first, _, end = chosen.partition("..")
         return range(int(first), int(end or int(first) + 1))
-    return campaign(short, full)
+    return campaign(short, full or short)

@@ -52,10 +52,13 @@ class Stage(NamedTuple):
         }
 
 
+DRAWN_SAVES = "tests/torch/test_paired_saves.py::test_drawn_saves_are_as_safe_as_under_torch"
+"""It runs so many launches at once that other tests beside it time out."""
 WHOLE_SUITES = (
     *Stage("quick", "test").sharded(2),
     *Stage("slow", "test-slow").sharded(4),
-    *Stage("torch", "test-torch").sharded(4),
+    *Stage("torch", f"test-torch TESTS=--deselect={DRAWN_SAVES}").sharded(4),
+    Stage("saves", f"test-torch TESTS={DRAWN_SAVES}"),
     *Stage("frameworks", "test-frameworks").sharded(3),
     Stage("gpu", "test-gpu"),
     Stage("jax", "test-jax"),

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.campaigns import seeds
 from tests.torch import pairs
 
 
@@ -23,7 +24,7 @@ def test_one_drawn_save_is_as_safe_as_under_torch(tmp_path_factory, endpoints, s
 @pytest.mark.exhaustive
 @pytest.mark.timeout(3600)
 def test_drawn_saves_are_as_safe_as_under_torch(tmp_path_factory, endpoints, subtests):
-    pairs.check_seeds(pairs.chosen_seeds("100-119"), "nccl", tmp_path_factory, endpoints, subtests)
+    pairs.check_seeds(seeds(range(100, 120)), "nccl", tmp_path_factory, endpoints, subtests)
 
 
 @pytest.mark.exhaustive

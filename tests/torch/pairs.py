@@ -137,13 +137,6 @@ def draw(seed, process_group):
     )
 
 
-def chosen_seeds(default):
-    """`RAFTKV_PAIR_SEEDS=17,100-199` selects others."""
-    for part in os.environ.get("RAFTKV_PAIR_SEEDS", default).split(","):
-        first, _, last = part.partition("-")
-        yield from range(int(first), int(last or first) + 1)
-
-
 def reached_within(seconds, reached):
     deadline = CLOCK.now() + seconds
     while not reached() and CLOCK.now() < deadline:

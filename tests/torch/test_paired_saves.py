@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.campaigns import seeds
 from tests.torch import pairs
 
 GATE = (19, 20, 31, 45, 117)
@@ -22,7 +23,7 @@ def test_five_kinds_of_saves_are_as_safe_as_under_torch(tmp_path_factory, endpoi
 @pytest.mark.exhaustive
 @pytest.mark.timeout(3600)
 def test_drawn_saves_are_as_safe_as_under_torch(tmp_path_factory, endpoints, subtests):
-    pairs.check_seeds(pairs.chosen_seeds("0-99"), "gloo", tmp_path_factory, endpoints, subtests)
+    pairs.check_seeds(seeds(range(100)), "gloo", tmp_path_factory, endpoints, subtests)
 
 
 @pytest.mark.exhaustive
