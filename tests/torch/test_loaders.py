@@ -24,7 +24,7 @@ def run(folder, start_method):
     return subprocess.run([sys.executable, program, start_method], capture_output=True, text=True, timeout=100, check=False)
 
 
-def test_forked_processes_outlast_a_notice_and_end_with_their_parent(tmp_path):
+def test_forked_processes_ignore_sigterm_and_exit_with_their_parent(tmp_path):
     done = run(tmp_path, "fork")
     assert (done.returncode, done.stdout) == (0, "20\n"), done.stderr
 
