@@ -126,12 +126,18 @@ def test_an_omission_is_reported_with_its_first_step(rehearse, without, fault, s
     assert exit_status([*verdicts.values()]) == 1
 
 
+def streaming_with_consent():
+    os.environ["RAFTKV_UNVERIFIED"] = "samples"
+    streaming("saves only a count", trains=True)
+
+
 @pytest.mark.exhaustive
 @pytest.mark.parametrize(
-    ("habit", "result", "words"), [("", "same", "the job keeps its size"), ("saves only a count", "different", "fixed size")]
+    ("program", "result", "words"),
+    [(partial(streaming, trains=True), "same", "the job keeps its size"), (streaming_with_consent, "different", "fixed size")],
 )
-def test_a_position_in_the_state_keeps_the_size_or_gets_a_remedy_that_applies(rehearse, habit, result, words):
-    verdict = rehearse(partial(streaming, habit, trains=True), "shrink", at=3, steps=6)["shrink"]
+def test_a_position_in_the_state_keeps_the_size_or_gets_a_remedy_that_applies(rehearse, program, result, words):
+    verdict = rehearse(program, "shrink", at=3, steps=6)["shrink"]
     assert verdict.result == result
     assert words in verdict.detail + verdict.remedy
 
@@ -320,6 +326,11 @@ def test_a_global_batch_that_the_program_requests_is_no_difference(rehearse):
     verdict = rehearse(larger_steps, "options")["options"]
     assert verdict.result == "same"
     assert "steps of 24 samples instead of 16" in verdict.detail
+
+
+def test_a_program_that_answers_no_notice_shrinks(rehearse):
+    verdict = rehearse(by_hand, "shrink", at=3, steps=5)["shrink"]
+    assert (verdict.result, verdict.detail) == ("same", "up to rounding; from 2 workers to 1")
 
 
 @pytest.mark.exhaustive

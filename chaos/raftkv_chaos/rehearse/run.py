@@ -159,6 +159,7 @@ class Run:
         """A job that does not accept the smaller size gets its node back."""
         last = self._nodes - 1
         self._give_notice([self._torchrun.agents[f"node-{last}"]])
+        (self.folder / RELEASE).touch()  # an agent stops the other workers only when they wait in a collective
         self._wait(lambda: (status := self._job.look()).round > old_round and not status.awaited)
         if self._job.look().phase != pb.GATHERING:
             self._wait(lambda: self._has_refused_size() or self._has_trained_smaller() or self._has_ended())

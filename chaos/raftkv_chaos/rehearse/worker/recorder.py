@@ -173,7 +173,7 @@ class Recorder:
         return not (self._folder / fault).exists()
 
     def _has_arrived(self, fault: Fault) -> bool:
-        """The others run into the collectives of the killed worker. torchrun ends a worker that does not answer notices."""
+        """The others run into the collectives of the killed worker. A worker that does not answer notices ends with its node."""
         if fault == Fault.KILL:
             return os.environ["RANK"] != "0" and (self._folder / fault).exists()
         return (self._notices is not None and self._notices.pending) or (self._folder / RELEASE).exists()
