@@ -88,6 +88,7 @@ def test_job_completes_although_a_node_has_left_one_was_killed_and_one_went_down
 
 def test_job_that_fails_is_not_requeued_for_a_node_that_has_left_earlier(tmp_path_factory):
     with running(tmp_path_factory.mktemp("slurm")) as slurm:
+        slurm.environment["TRAINING_RDZV_CONF"] = "write_timeout=1"  # raftkv cannot read a shell
         job = WaitingJob(slurm, 2)
         os.kill(job.world(2)["n2"], signal.SIGTERM)
         job.world(1)
@@ -99,7 +100,7 @@ def test_job_with_a_fatal_exit_code_ends_with_it_and_is_not_requeued(tmp_path_fa
     folder = tmp_path_factory.mktemp("slurm")
     with RaftkvCluster(folder / "cluster") as cluster, running(folder) as slurm:
         slurm.environment["TRAINING_ENDPOINTS"] = cluster.endpoints[0] if is_standing else ""
-        slurm.environment["TRAINING_RDZV_CONF"] = "fatal_exit_codes=2"
+        slurm.environment["TRAINING_RDZV_CONF"] = "fatal_exit_codes=2,write_timeout=1"
         job = WaitingJob(slurm, 2, restarts=100)
         os.kill(job.world(2)["n2"], signal.SIGTERM)  # so srun returns 75
         job.world(1)

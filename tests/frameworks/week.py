@@ -169,7 +169,8 @@ class Week:
         must_start = is_retry or command == self.unfinished or self.is_always_allowed(command)
         for may_restart in (True, False):
             fault = self.draw_fault("crash", "SIGTERM") if is_disturbed else None
-            self.found_names |= {each.path for each in self.checkpoints(command.folder)[-1:] if command.resume in {FOUND, LAST}}
+            if command.resume in {FOUND, LAST} and (saved := self.checkpoints(command.folder)):
+                self.found_names |= {saved[-1].path, max(saved, key=lambda each: each.step).path}
             outcome = self.check(command, must_start, launch.run, fails=None, variables=variables, fault=fault)
             self.used_names |= set() if outcome == "failed" else {command.job, command.resume}
             if outcome in {"succeeded", "stopped"} or not may_restart or self.chance(0.6):

@@ -12,7 +12,7 @@ from tests.stages import ROOT, WHOLE_SUITES, Runner, Stage, main
 
 MAKEFILE = "%:\n\t@echo $@ >> build/ran; test ! -e build/$@.sh || sh build/$@.sh\nMakefile: ;\n"
 STAGES = [Stage("a", "a"), *Stage("b", "b{shard}").sharded(2), Stage("c", "c")]
-ENVIRONMENTS = ("TEST_GPUS", "BROWSER", "KUBERNETES", "SOFTWARE", "INSTALLED", "CLIENT_INSTALLED")
+ENVIRONMENTS = ("TEST_GPUS", "BROWSER", "KUBERNETES", "SOFTWARE", "INSTALLED", "CLIENT_INSTALLED", "TORCHFT_PYTHON")
 
 
 @pytest.fixture
