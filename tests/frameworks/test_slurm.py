@@ -77,6 +77,7 @@ def test_unchanged_batch_script_recovers_from_a_killed_worker_only_if_it_is_adop
 
 def test_job_completes_although_a_node_has_left_one_was_killed_and_one_went_down(tmp_path_factory):
     with running(tmp_path_factory.mktemp("slurm")) as slurm:
+        slurm.environment["TRAINING_RDZV_CONF"] = "write_timeout=1"  # raftkv cannot read a shell
         job = WaitingJob(slurm, 5)
         os.kill(job.world(5)["n5"], signal.SIGTERM)
         os.kill(job.world(4)["n4"], signal.SIGKILL)
