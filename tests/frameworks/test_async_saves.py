@@ -143,7 +143,9 @@ def test_an_error_of_the_write_ends_the_training(endpoints, tmp_path, program):
     disk = Disk(fails=True)
     job = Job(endpoints, tmp_path, program, **({"disk": disk} if program is own_loop else with_disk(disk)))
     world = job.run(2, fails=True)
-    assert "no space left on the disk" in world.output
+    # torch 2.10 cannot pickle a traceback of Python 3.14, and raises that error instead.
+    hides_cause = program is own_loop and torch.__version__ < "2.11"
+    assert ("MB of free space" if hides_cause else "no space left on the disk") in world.output
     assert (world.weights, job.checkpoints()) == ([], [])
 
 
