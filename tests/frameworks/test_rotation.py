@@ -45,6 +45,12 @@ def keep_the_newest():
         shutil.rmtree(by_time()[0])
 
 
+def note_and_keep_the_newest():
+    programs.note("rotation", intact(FOLDER))
+    time.sleep(CLOCK_TICK_S)
+    keep_the_newest()
+
+
 def export(step, at=0):
     (latest := FOLDER / "checkpoint-latest").mkdir(parents=True, exist_ok=True)
     (latest / "step").write_text(str(step))
@@ -77,6 +83,12 @@ def test_the_latest_checkpoint_stays_beside_a_directory_that_looks_newer(endpoin
     assert intact(tmp_path / "saved") == [3]
     job.run()
     assert names(job) == {"12", "latest"}
+
+
+def test_a_programs_rotation_runs_once_for_each_save_even_without_a_limit(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, hooked, rotation=note_and_keep_the_newest, keep=None)
+    assert job.run().of("rotation") == [[3], [3, 6], [6, 9], [9, 12]]
+    assert names(job) == {"12"}
 
 
 def test_a_postponed_rotation_keeps_an_export_that_was_renewed_in_place(endpoints, tmp_path):

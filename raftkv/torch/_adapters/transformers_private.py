@@ -4,6 +4,8 @@ tests/frameworks/test_libraries.py checks the list.
 """
 # ruff: noqa: SLF001
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from types import FunctionType, MethodType
 from typing import Any
 
@@ -11,7 +13,7 @@ import transformers
 from transformers import Trainer
 
 from raftkv.torch._libraries import Library
-from raftkv.torch._loop.patching import is_older
+from raftkv.torch._loop.patching import is_older, replaced
 
 TRANSFORMERS = Library("transformers", transformers.__version__, "4.57", "5.27")
 AFTER_STEP = "_maybe_log_save_evaluate"
@@ -90,6 +92,14 @@ def can_repeat_evaluation(trainer: Trainer) -> bool:
 def evaluate(trainer: Trainer, ignore_keys: list[str] | None) -> bool:
     """Evaluates as the training loop does. Returns whether the result is the best so far."""
     return bool(trainer._determine_best_metric(metrics=trainer._evaluate(None, ignore_keys), trial=None))
+
+
+@contextmanager
+def without_rotation(trainer: Trainer) -> Iterator[None]:
+    """Before transformers 5, a save calls a method that the program may have replaced by one that ignores the limit."""
+    methods = {"_rotate_checkpoints": lambda *_, **__: None} if is_older(TRANSFORMERS.version, "5.0") else {}
+    with replaced(trainer.args, save_total_limit=None), replaced(trainer, **methods):
+        yield
 
 
 def rotate(trainer: Trainer, folder: str, *, by_time: bool) -> None:
