@@ -149,10 +149,16 @@ def _context() -> ForkServerContext:
     import pytest  # noqa: PLC0415 - not loaded in the forked processes
 
     with _STARTING, pytest.MonkeyPatch.context() as patch:
-        patch.setenv("PYTHONSAFEPATH", "1")  # like -P: PYTHONPATH comes before the current folder
-        patch.setenv("PYTHONPATH", os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), str(ROOT)))))
-        forkserver.ensure_running()
+        if not _fork_server_runs():  # setenv can crash a thread of grpcio that reconnects, and calls getenv
+            patch.setenv("PYTHONSAFEPATH", "1")  # like -P: PYTHONPATH comes before the current folder
+            patch.setenv("PYTHONPATH", os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), str(ROOT)))))
+            forkserver.ensure_running()
     return context
+
+
+def _fork_server_runs() -> bool:
+    pid = forkserver._forkserver._forkserver_pid
+    return pid is not None and os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None
 
 
 def _run(arguments: list[str], environment: Mapping[str, str], directory: str, streams: list[int]) -> None:
