@@ -63,11 +63,12 @@ else
 endif
 	touch $@
 
+# see.py comes last: outside a virtual environment, pip would uninstall other versions from $(VENV) too.
 $(OLDEST_TORCH)/.done: $(VENV)/.dev
 	rm -rf $(OLDEST_TORCH)
 	$(CONDA_CREATE) "$(abspath $(OLDEST_TORCH))" 'pytorch=2.10.0=cpu_generic*' numpy python=$$(cat .python-version)
-	$(BIN)/python tests/torch/see.py $(OLDEST_TORCH)
 	$(OLDEST_TORCH)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile transformers==4.57.6 accelerate==1.16.0 lightning==2.5.0.post0 submitit==1.5.4 torchdata==0.11.0
+	$(BIN)/python tests/torch/see.py $(OLDEST_TORCH)
 	touch $@
 
 $(VENV)/.ui: $(VENV)/.dev
